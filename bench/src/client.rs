@@ -1,4 +1,4 @@
-//! One Socket.IO client, from the upgrade request to checking events. Pure: bytes in, bytes out.
+//! Sans-I/O state machine of one Socket.IO client, from the upgrade request to verifying events.
 
 use anyhow::{Result, bail, ensure};
 
@@ -9,12 +9,13 @@ use crate::{
     target::TargetOptions,
 };
 
-/// 16 bytes in base64. The server's answer to it is not checked: what is measured is load.
+/// Fixed `Sec-WebSocket-Key` (16 bytes in base64). The server's `Sec-WebSocket-Accept` is not
+/// verified, since only load is measured.
 const WEBSOCKET_KEY: &str = "dGlkaW5ncy1sb2FkLWtleQ==";
-/// An answer to the upgrade request may be as long as this.
+/// Maximum size of the response to the upgrade request.
 const MAX_RESPONSE_HEAD_BYTES: usize = 8 * 1024;
 
-/// How far a client is.
+/// Progress of a client through the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectStage {
     Upgrading,
@@ -24,29 +25,29 @@ enum ConnectStage {
     Ready,
 }
 
-/// One client; its socket is elsewhere.
+/// Protocol state of one client. `Connection` owns the socket.
 #[derive(Debug)]
 pub(crate) struct Client {
     number: usize,
-    /// When it first tried to connect.
+    /// Time of the first connection attempt, in monotonic nanoseconds.
     pub(crate) first_attempt_at: u64,
     stage: ConnectStage,
-    /// The rooms that it is in, in order.
+    /// Rooms the client subscribes to, sorted.
     rooms: Box<[u32]>,
-    /// For each of them one more than the number of the latest event; 0 if there was none.
+    /// For each of `rooms`, the latest sequence number received plus one; 0 before the first event.
     next_seq_by_room: Box<[u32]>,
-    /// The events that it got.
+    /// Count and digest of the events received.
     pub(crate) received: EventDigest,
-    /// Events that it has sent as a probe.
+    /// Number of probe events sent; also the ack id of the latest.
     probes_sent: u64,
-    /// From when on the acknowledgement of the latest is waited for.
+    /// Time from which the pending probe's latency is measured, if a probe is pending.
     probe_due_at: Option<u64>,
-    /// When it got its latest acknowledgement.
+    /// Time of the latest acknowledgement.
     last_ack_at: u64,
 }
 
 impl Client {
-    /// A client that has yet to say something and first tried to connect at `since`.
+    /// Creates a client that has not sent anything yet.
     pub(crate) fn new(number: usize, first_attempt_at: u64, options: &TargetOptions) -> Self {
         let rooms = options.rooms.rooms_for_client(number);
         Self {
@@ -62,7 +63,7 @@ impl Client {
         }
     }
 
-    /// The first request, with which everything starts.
+    /// Returns the HTTP upgrade request that starts a connection.
     pub(crate) fn upgrade_request(options: &TargetOptions) -> Vec<u8> {
         let TargetOptions { target, path, .. } = options;
         format!(
@@ -73,29 +74,29 @@ impl Client {
         .into()
     }
 
-    /// Whether it is connected and has subscribed.
+    /// Returns whether the client is connected and subscribed.
     pub(crate) fn is_ready(&self) -> bool {
         self.stage == ConnectStage::Ready
     }
 
-    /// The rooms that it is in.
     pub(crate) fn rooms(&self) -> &[u32] {
         &self.rooms
     }
 
-    /// Of how many rooms it lacks the newest event. `newest` holds for each room what [`Client`] holds for its own.
+    /// Counts the client's rooms whose newest event it has not received. `newest` is indexed by
+    /// room, and holds the latest sequence number plus one.
     pub(crate) fn count_stale_rooms(&self, newest: &[u32]) -> usize {
         let own = self.rooms.iter().zip(&self.next_seq_by_room);
         own.filter(|(room, next_seq_by_room)| newest[**room as usize] != **next_seq_by_room)
             .count()
     }
 
-    /// When a probe got its latest acknowledgement, or none while it waits for one.
+    /// Returns the time of the latest acknowledgement, or `None` while a probe is pending.
     pub(crate) fn last_ack_at(&self) -> Option<u64> {
         self.probe_due_at.is_none().then_some(self.last_ack_at)
     }
 
-    /// Appends a probe's event, whose acknowledgement is waited for from `since` on.
+    /// Appends a probe event to `out`. Its latency is measured from `due_at`.
     pub(crate) fn encode_probe(&mut self, event: &str, due_at: u64, out: &mut Vec<u8>) {
         self.probes_sent += 1;
         self.probe_due_at = Some(due_at);
@@ -106,8 +107,8 @@ impl Client {
         );
     }
 
-    /// Takes what was read up to `now`, appends answers to `out`, and tells how many bytes it is
-    /// done with; the rest is the start of something that has not arrived whole.
+    /// Processes `input`, which was read at `now`, and appends any replies to `out`. Returns the
+    /// number of bytes consumed; the rest is an incomplete frame or response head.
     pub(crate) fn receive(
         &mut self,
         input: &[u8],
@@ -151,7 +152,7 @@ impl Client {
         Ok(used)
     }
 
-    /// Takes one packet; the packet that answers it, if any.
+    /// Handles one Engine.IO packet and returns the reply, if any.
     fn packet(
         &mut self,
         packet: &[u8],
@@ -235,7 +236,7 @@ fn is_error_ack(ack: &[u8]) -> bool {
     preview(ack).contains("\"ok\":false")
 }
 
-/// Enough of a packet to recognise it in a message.
+/// Returns the first 200 bytes of a packet, for error messages.
 fn preview(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned()
 }
@@ -284,7 +285,7 @@ mod tests {
         out
     }
 
-    /// A client that has been told all of `input` in pieces of `piece` bytes.
+    /// Feeds `input` to a new client in chunks of `chunk_size` bytes.
     fn feed_client(
         options: &TargetOptions,
         input: &[u8],
@@ -302,7 +303,7 @@ mod tests {
         (client, stats, Ok(out))
     }
 
-    /// All that a client is told that gets through, and these packets.
+    /// Returns the server's side of a successful handshake, followed by `packets`.
     fn handshake_then(packets: &[&str]) -> Vec<u8> {
         let first = [r#"0{"sid":"x"}"#, r#"40{"sid":"y"}"#, r#"430[{"ok":true}]"#];
         let frames = first

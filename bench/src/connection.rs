@@ -1,4 +1,4 @@
-//! A client's socket, with TLS or without, and what is said on it.
+//! A client's non-blocking socket, with optional TLS.
 
 use std::{
     io::{self, Read, Write},
@@ -18,27 +18,28 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::{client::Client, clock, stats::FleetStats, target::TargetOptions};
 
-/// Bytes read at once. One buffer serves all reads; what is left of a frame moves to its connection.
+/// Size of the read buffer that all connections share. An incomplete frame is copied to its
+/// connection.
 pub(crate) const READ_BUFFER_BYTES: usize = 256 * 1024;
-/// Loopback addresses that clients are spread over, from 127.0.0.2 on: each has ports of its own.
+/// Number of loopback source addresses, from 127.0.0.2. Each has its own range of ephemeral ports.
 const SOURCE_ADDRESS_COUNT: usize = 100;
 
-/// One client and its socket, which never blocks.
+/// A client and its non-blocking socket.
 pub(crate) struct Connection {
     stream: TcpStream,
-    /// What is between the stream and the client.
+    /// TLS session, if the server uses TLS.
     tls: Option<Box<ClientConnection>>,
     pub(crate) client: Client,
-    /// Start of a frame that has not arrived whole.
+    /// Start of an incomplete frame.
     partial: Vec<u8>,
-    /// What the socket did not take yet.
+    /// Output that the socket has not accepted yet.
     unsent: Vec<u8>,
     pub(crate) is_open: bool,
 }
 
 impl Connection {
-    /// A socket on its way, and a client that has something to say as soon as it is there. Has readiness reported under
-    /// `token`, once per change.
+    /// Starts connecting and queues the upgrade request. Registers the socket under `token`,
+    /// edge-triggered.
     pub(crate) fn open(
         client: Client,
         source: usize,
@@ -62,22 +63,24 @@ impl Connection {
         })
     }
 
-    /// Ends it; nothing more is read or written.
+    /// Shuts the socket down; it is not read or written again.
     pub(crate) fn close(&mut self) {
         self.is_open = false;
-        // A socket that is already shut down is as good as one shut down now.
+        // Ignore the error if the socket is already shut down.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
-    /// Sends a probe's event; see [`Client::ask`].
+    /// Sends a probe event; see `Client::encode_probe`.
     pub(crate) fn send_probe(&mut self, event: &str, due_at: u64) -> Result<()> {
         self.client.encode_probe(event, due_at, &mut self.unsent);
         self.write()
     }
 
-    /// Reads until the socket has no more. Readiness is reported once per arrival, but a read that
-    /// does not fill the buffer has emptied the socket, which saves one call in two. Only the end
-    /// may be behind it and have no report of its own, where the report says that it `is_ending`.
+    /// Reads until the socket is drained.
+    ///
+    /// Readiness is edge-triggered, but a short read means that the socket is empty, which saves
+    /// every second system call. The exception is EOF, which may follow the data without an event
+    /// of its own; the caller signals that with `is_read_closed`.
     pub(crate) fn read(
         &mut self,
         buffer: &mut Vec<u8>,
@@ -114,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much pending output as the socket accepts.
     pub(crate) fn write(&mut self) -> Result<()> {
         while !self.unsent.is_empty() {
             let written = match &mut self.tls {
@@ -126,7 +129,7 @@ impl Connection {
                 None => return Ok(()),
             }
         }
-        // What was encrypted and has not left.
+        // Flush TLS records that are still buffered.
         while let Some(tls) = self.tls.as_mut().filter(|tls| tls.wants_write()) {
             if none_if_not_ready(tls.write_tls(&mut self.stream))?.is_none() {
                 break;
@@ -136,7 +139,8 @@ impl Connection {
     }
 }
 
-/// None if the socket is not ready; readiness will be reported. A socket that still connects says so too.
+/// Maps "not ready" errors to `None`; a readiness event will follow. `NotConnected` means that the
+/// connect is still in progress.
 fn none_if_not_ready(outcome: io::Result<usize>) -> io::Result<Option<usize>> {
     match outcome {
         Err(error)
@@ -151,7 +155,7 @@ fn none_if_not_ready(outcome: io::Result<usize>) -> io::Result<Option<usize>> {
     }
 }
 
-/// What all clients need that trust the authorities in `path` (PEM).
+/// Builds the TLS client config that trusts the CA certificates in the PEM file at `path`.
 pub(crate) fn tls(path: &std::path::Path) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(path)? {

@@ -1,4 +1,4 @@
-//! Emits at a stated pace, or as fast as the server and the clients take them.
+//! Sends emits at a fixed rate, or as fast as the server and the clients keep up.
 
 use std::{
     panic::resume_unwind,
@@ -22,45 +22,48 @@ use crate::{
     target::TargetOptions,
 };
 
-/// How often the number of deliveries is looked at while waiting for it.
+/// Interval at which the delivery count is polled under backpressure.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_micros(50);
-/// Silence after which no conflated event is expected any more; far above usual intervals.
+/// Time without events after which no more conflated events are expected. Far longer than typical
+/// conflation intervals.
 const CONFLATION_QUIET_PERIOD: Duration = Duration::from_secs(1);
 
-/// A stretch of emits, in batches of one or more. It is over after so many batches or so long, whichever comes first.
+/// A run of emits, sent in batches. Ends after `batches` batches or `duration`, whichever comes
+/// first.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Burst {
-    /// From one batch to the next, whatever became of the one before; none is as fast as it goes.
+    /// Time between batches, regardless of responses (open loop). `None` sends as fast as possible.
     pub(crate) interval: Option<Duration>,
     pub(crate) batches: u64,
     pub(crate) duration: Duration,
 }
 
-/// What a burst did.
+/// Results of a burst.
 #[derive(Default)]
 pub(crate) struct BurstStats {
     /// Emits that the server accepted.
     pub(crate) count: u64,
-    /// Events that clients get of them, if none is replaced by a newer one.
+    /// Number of deliveries expected without conflation.
     pub(crate) deliveries: u64,
-    /// From when an emit was due to its answer.
+    /// Time from an emit's due time to its response.
     pub(crate) response_times: LatencyHistogram,
-    /// How much later than due the latest emit left, the emitter's own fault or the server's. It
-    /// is part of all latencies, which count from when the emit was due.
+    /// Longest delay between an emit's due time and its sending, whether caused by the emitter or
+    /// the server. Latencies include this delay, since they are measured from the due time.
     pub(crate) max_lag: Duration,
 }
 
-/// The backend: its connections, and what it sends.
+/// Plays the backend: generates emits and posts them to the server.
 pub(crate) struct Emitter {
     pool: EmitterPool,
     pub(crate) source: EmitSource,
-    /// Events that all clients together have received.
+    /// Total number of events received by all clients.
     progress: Arc<AtomicU64>,
     body: String,
 }
 
 impl Burst {
-    /// So many emits each second, `batch` at a time; 0 is as fast as it goes.
+    /// Creates a burst of `per_second` emits per second in batches of `batch`. A rate of 0 is
+    /// unpaced.
     pub(crate) fn new(per_second: f64, batch: u64, duration: Duration) -> Self {
         let batches = per_second / batch as f64;
         match Duration::try_from_secs_f64(batches.recip()) {
@@ -88,9 +91,11 @@ impl Emitter {
         })
     }
 
-    /// Runs a burst while the fleet is served, and then serves on until every client has every event, some are lost, or
-    /// it has been waited for long enough; where events are conflated, until none has come for a while. Also tells when
-    /// the last event came.
+    /// Runs a burst while polling the fleet. Then keeps polling until all events are delivered, a
+    /// client is lost, or `grace` has passed; with conflation, until no event has arrived for
+    /// `CONFLATION_QUIET_PERIOD`.
+    ///
+    /// Returns the results and the time of the last delivery.
     pub(crate) fn run(
         &mut self,
         fleet: &mut Fleet,
@@ -119,8 +124,7 @@ impl Emitter {
         Ok((stats, last))
     }
 
-    /// Emits until the burst is over and every emit is answered. A pace holds however late the
-    /// answers are.
+    /// Sends the whole burst and waits for all responses. Slow responses do not slow a paced burst.
     fn emit_all(&mut self, burst: Burst) -> Result<BurstStats> {
         let mut stats = BurstStats::default();
         let (start, before) = (Instant::now(), self.progress.load(Ordering::Relaxed));
@@ -152,7 +156,7 @@ impl Emitter {
         self.pool.send(&self.body, batch, due)
     }
 
-    /// Takes answers until the time has come, and at least what is there.
+    /// Reads responses until `due`. Polls at least once, even if `due` has passed.
     fn wait_until(&mut self, due: u64) -> Result<()> {
         loop {
             let left = due.saturating_sub(clock::now());
@@ -163,7 +167,8 @@ impl Emitter {
         }
     }
 
-    /// Takes answers until few enough emits are without one, and few enough of the events that were `sent` are missing.
+    /// Applies backpressure to an unpaced burst: reads responses until the emits in flight and the
+    /// undelivered share of `sent` events are both within their limits.
     fn wait_for_capacity(&mut self, sent: u64) -> Result<()> {
         let EmitOptions {
             batch,

@@ -1,4 +1,5 @@
-//! A backend's HTTP connections, as its HTTP client keeps them: whoever has answered is asked next.
+//! A pool of HTTP connections for emits. Like a backend's HTTP client, it uses the least busy
+//! connection.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::{
     stats::LatencyHistogram,
 };
 
-/// One connection or more.
+/// One or more connections to the emit URL.
 pub(crate) struct EmitterPool(Vec<HttpEmitter>);
 
 impl EmitterPool {
@@ -22,19 +23,19 @@ impl EmitterPool {
         ))
     }
 
-    /// Emits that were sent and are not answered.
+    /// Returns the number of emits sent that have no response yet.
     pub(crate) fn in_flight(&self) -> u64 {
         self.0.iter().map(|emitter| emitter.in_flight).sum()
     }
 
-    /// Sends a body with so many emits in it without waiting for its answer, which counts from `since`.
+    /// Sends a body on the least busy connection; see `HttpEmitter::send`.
     pub(crate) fn send(&mut self, body: &str, emits: u64, due_at: u64) -> Result<()> {
         let least_loaded = self.0.iter_mut().min_by_key(|emitter| emitter.in_flight);
         least_loaded.map_or(Ok(()), |emitter| emitter.send(body, emits, due_at))
     }
 
-    /// Waits for `time` at most for something to read, and takes the answers that are whole then. Tells whether anything
-    /// came.
+    /// Waits up to `time` for data, and records all complete responses. Returns whether any
+    /// connection was readable.
     pub(crate) fn receive(&mut self, time: Duration) -> Result<bool> {
         let fds = self
             .0
@@ -49,7 +50,7 @@ impl EmitterPool {
         Ok(was_readable)
     }
 
-    /// Waits until everything is answered.
+    /// Waits until every emit has a response.
     pub(crate) fn wait_for_responses(&mut self) -> Result<()> {
         while self.in_flight() > 0 {
             ensure!(self.receive(RESPONSE_TIMEOUT)?, "an emit was not answered");
@@ -57,7 +58,7 @@ impl EmitterPool {
         Ok(())
     }
 
-    /// How long answers took since it was asked last.
+    /// Returns the response times recorded since the last call.
     pub(crate) fn take_response_times(&mut self) -> LatencyHistogram {
         let mut all = LatencyHistogram::default();
         for emitter in &mut self.0 {

@@ -1,4 +1,4 @@
-//! All clients, and the one loop that connects, reads and answers for them.
+//! The client fleet, and the single event loop that drives all its connections.
 
 use std::{
     cmp::Reverse,
@@ -23,17 +23,17 @@ use crate::{
     target::TargetOptions,
 };
 
-/// Readiness reports taken in one turn.
+/// Maximum number of readiness events per poll.
 const MAX_POLL_EVENTS: usize = 1024;
-/// How often a condition is looked at when nothing arrives.
+/// Longest wait in a poll, and thus the interval at which conditions are rechecked when idle.
 const POLL_TIMEOUT: Duration = Duration::from_millis(10);
-/// A client that was refused waits so many milliseconds before it tries again, as real ones do.
+/// Range of the random backoff before a rejected client reconnects, as real clients do.
 const RETRY_DELAY_MS: std::ops::Range<u64> = 100..1000;
 
-/// All clients and what they have seen.
+/// All clients and their statistics.
 pub(crate) struct Fleet {
     options: TargetOptions,
-    /// Number of the first client.
+    /// Number of the first client in this fleet.
     first_client: usize,
     tls: Option<Arc<ClientConfig>>,
     poll: Poll,
@@ -41,23 +41,23 @@ pub(crate) struct Fleet {
     connections: Vec<Connection>,
     buffer: Vec<u8>,
     pub(crate) stats: FleetStats,
-    /// Events that all clients together have received, for the emitter's thread.
+    /// Total number of events received, shared with the emitter thread.
     pub(crate) progress: Arc<AtomicU64>,
-    /// Clients lost since they were all ready, with the reason.
+    /// Index and error of each client that lost its connection and is not being retried.
     lost: Vec<(usize, Error)>,
 }
 
-/// Clients that did not get through at once.
+/// Failed connection attempts during `Fleet::connect_all`.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectFailures {
-    /// How often one was refused or lost.
+    /// Number of attempts that were rejected or lost.
     pub(crate) count: u64,
-    /// The reason given the first time.
+    /// Error of the first failed attempt.
     pub(crate) first_reason: Option<String>,
 }
 
 impl Fleet {
-    /// A fleet without clients; [`Fleet::gather`] makes them.
+    /// Creates an empty fleet; `Fleet::connect_all` adds the clients.
     pub(crate) fn new(options: &TargetOptions, first_client: usize) -> Result<Self> {
         Ok(Self {
             tls: options.ca.as_deref().map(tls).transpose()?,
@@ -73,12 +73,14 @@ impl Fleet {
         })
     }
 
-    /// Connects all clients, as many at once as allowed. One that is refused or lost tries again until the time is over;
-    /// or if nobody may `retry`, that and a time that is over are failures.
+    /// Connects all clients, up to the configured concurrency at a time.
+    ///
+    /// With `retry`, a rejected or lost client reconnects until the connect timeout. Without it,
+    /// any failure or the timeout is an error.
     pub(crate) fn connect_all(&mut self, retry: bool) -> Result<ConnectFailures> {
         let (start, clients) = (Instant::now(), self.options.clients);
         let mut failures = ConnectFailures::default();
-        // When which client tries again.
+        // Retry time and client index, earliest first.
         let mut retry_queue: BinaryHeap<Reverse<(u64, usize)>> = BinaryHeap::new();
         while self.stats.ready < clients && start.elapsed() < self.options.connect_timeout {
             while let Some(&Reverse((due, index))) = retry_queue.peek()
@@ -119,7 +121,7 @@ impl Fleet {
         Ok(failures)
     }
 
-    /// Serves until `done` or for `time` at most.
+    /// Runs the event loop until `done` returns true or `time` has passed.
     pub(crate) fn serve_until(
         &mut self,
         time: Duration,
@@ -134,23 +136,23 @@ impl Fleet {
         Ok(())
     }
 
-    /// Serves for `time`.
+    /// Runs the event loop for `time`.
     pub(crate) fn serve_for(&mut self, time: Duration) -> Result<()> {
         self.serve_until(time, |_| false)
     }
 
-    /// All clients, in the order of their numbers.
+    /// Iterates over the clients in order of their numbers.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Client> {
         self.connections.iter().map(|connection| &connection.client)
     }
 
-    /// How many clients were lost, with the first one's reason.
+    /// Returns the number of lost clients and the first one's error, if any were lost.
     pub(crate) fn losses(&self) -> Option<(usize, String)> {
         let (_, reason) = self.lost.first()?;
         Some((self.lost.len(), format!("{reason:#}")))
     }
 
-    /// Sends a probe's event; see [`Client::ask`].
+    /// Sends a probe event from the client at `index`; see `Client::encode_probe`.
     pub(crate) fn send_probe(&mut self, index: usize, event: &str, due_at: u64) {
         if self.connections[index].is_open {
             let outcome = self.connections[index].send_probe(event, due_at);
@@ -158,7 +160,7 @@ impl Fleet {
         }
     }
 
-    /// One wait for readiness and all that follows from it.
+    /// Polls once, for up to `wait`, and handles all readiness events.
     pub(crate) fn poll_once(&mut self, wait: Duration) -> Result<()> {
         match self.poll.poll(&mut self.events, Some(wait)) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
@@ -195,7 +197,7 @@ impl Fleet {
         }
     }
 
-    /// A client's socket on its way; it first tried at `since`.
+    /// Starts connecting the client at `index`.
     fn open(&self, index: usize, first_attempt_at: u64) -> Result<Connection> {
         let number = self.first_client + index;
         let client = Client::new(number, first_attempt_at, &self.options);

@@ -1,19 +1,21 @@
-//! WebSocket frames as a client reads and writes them (RFC 6455, section 5), without copying.
+//! Zero-copy WebSocket framing for a client (RFC 6455, section 5).
 
 use anyhow::{Result, ensure};
 
-/// First bytes of whole messages.
+/// First byte (FIN and opcode) of each kind of unfragmented frame.
 pub(crate) const TEXT: u8 = 0x81;
 pub(crate) const CLOSE: u8 = 0x88;
 pub(crate) const PING: u8 = 0x89;
 pub(crate) const PONG: u8 = 0x8a;
-/// A masking key is needed in every frame of a client; one for all lets frames be compared.
+/// Masking key, which every client frame needs. It is fixed so that frames can be compared.
 const MASK: [u8; 4] = [0x6b, 0x1d, 0xa4, 0x92];
-/// Longest payload that is waited for.
+/// Maximum payload size accepted from the server.
 const MAX_PAYLOAD_BYTES: usize = 16 << 20;
 
-/// The frame at the start of `input`: its first byte, its payload, and how many bytes it takes; or none until all of it
-/// is there. No server under test splits its small messages, so joining is not supported.
+/// Decodes the frame at the start of `input`. Returns its first byte, payload and total length, or
+/// `None` if it is incomplete.
+///
+/// Fragmented messages are not supported: no server under test fragments small messages.
 pub(crate) fn decode(input: &[u8]) -> Result<Option<(u8, &[u8], usize)>> {
     let &[kind, length, ref rest @ ..] = input else {
         return Ok(None);
@@ -67,7 +69,7 @@ mod tests {
 
     use super::*;
 
-    /// What a server would have sent: the mask taken off again.
+    /// Converts a client frame to a server frame by removing the mask.
     fn unmasked(masked: &[u8]) -> Vec<u8> {
         let head = match masked[1] & 0x7f {
             126 => 4,

@@ -1,4 +1,5 @@
-//! A backend's HTTP connection: kept alive and pipelined, so that a slow answer delays no emit.
+//! A keep-alive HTTP connection for posting emits. Requests are pipelined, so a slow response does
+//! not delay later emits.
 
 use std::{
     collections::VecDeque,
@@ -14,30 +15,28 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::{clock, stats::LatencyHistogram};
 
-/// An answer that takes longer counts as a failure of the server.
+/// Time after which a missing response counts as a server failure.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Bytes read at once.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// What stands in an answer if one of several emits was refused.
+/// Marks a response in which at least one emit was rejected.
 const ERROR_MARKER: &[u8] = b"\"error\"";
 
-/// A connection that posts to one URL: a request for each body, or one that does not end, whose lines are answered line
-/// by line.
+/// A connection that posts emits to one URL: either one request per body, or a single streaming
+/// request with one response line per emit.
 pub(crate) struct HttpEmitter {
     stream: TcpStream,
-    /// Request line and headers up to the value of Content-Length; none in a stream.
+    /// Request line and headers, up to the value of `Content-Length`. `None` in streaming mode.
     request_head: Option<String>,
-    /// Whether the head of a stream's answer was seen.
+    /// Whether the head of the streaming response has been received.
     has_stream_head: bool,
-    /// What was put together and has not left.
+    /// Output that the socket has not accepted yet.
     unsent: Vec<u8>,
-    /// For each answer that is due, from when on it is waited for and how many emits it stands for.
+    /// For each outstanding response, its due time and the number of emits it covers.
     pending: VecDeque<(u64, u64)>,
-    /// Emits that were sent and are not answered.
+    /// Number of emits sent that have no response yet.
     pub(crate) in_flight: u64,
-    /// What was read of answers that are not whole.
+    /// Start of an incomplete response.
     partial: Vec<u8>,
-    /// How long answers took.
     pub(crate) response_times: LatencyHistogram,
 }
 
@@ -48,7 +47,8 @@ impl AsFd for HttpEmitter {
 }
 
 impl HttpEmitter {
-    /// Connects to `http://IP:PORT/PATH`; names are not resolved. `headers` are whole lines.
+    /// Connects to `http://IP:PORT/PATH`; host names are not resolved. `headers` are complete
+    /// `Name: value` lines.
     pub(crate) fn connect(url: &str, headers: &[String], is_stream: bool) -> Result<Self> {
         let url_parts = url
             .strip_prefix("http://")
@@ -81,8 +81,8 @@ impl HttpEmitter {
         })
     }
 
-    /// Sends a body with so many emits in it without waiting for its answer, which counts from
-    /// `since`. Where the server does not read, answers are taken meanwhile.
+    /// Sends a body that contains `emits` emits, without waiting for the response. The response
+    /// time is measured from `due_at`. Reads responses while the socket is not writable.
     pub(crate) fn send(&mut self, body: &str, emits: u64, due_at: u64) -> Result<()> {
         let length = body.len();
         self.in_flight += emits;
@@ -106,7 +106,7 @@ impl HttpEmitter {
         Ok(())
     }
 
-    /// Writes what the socket takes; whether that was all.
+    /// Writes as much as the socket accepts, and returns whether everything was written.
     fn write(&mut self) -> Result<bool> {
         while !self.unsent.is_empty() {
             match self.stream.write(&self.unsent) {
@@ -118,14 +118,14 @@ impl HttpEmitter {
         Ok(true)
     }
 
-    /// Poll's time limit is exact enough for pacing.
+    /// Waits up to `time` for `flags`. The timeout of `poll` is precise enough for pacing.
     fn wait(&self, flags: PollFlags, time: Duration) -> Result<PollFlags> {
         let mut polled = [PollFd::new(&self.stream, flags)];
         poll(&mut polled, Some(&Timespec::try_from(time)?))?;
         Ok(polled[0].revents())
     }
 
-    /// Reads once, and counts the answers that are whole by then. Each must be 2xx and hold no error.
+    /// Reads once and records all complete responses. Fails if one is not 2xx or contains an error.
     pub(crate) fn read(&mut self) -> Result<()> {
         let buffered = self.partial.len();
         self.partial.resize(buffered + READ_BUFFER_BYTES, 0);
@@ -155,10 +155,10 @@ impl HttpEmitter {
         Ok(())
     }
 
-    /// Length of the answer that `input` starts with, or none until all of it is there.
+    /// Returns the length of the response at the start of `input`, or `None` if it is incomplete.
     fn response_len(&self, input: &[u8]) -> Result<Option<usize>> {
         if self.has_stream_head {
-            // The sizes of chunks end in \r\n, as the chunks do; the lines in them end in \n alone.
+            // Chunk sizes and chunks end in CRLF; the response lines inside them end in a bare LF.
             let ends = |at: &usize| input[*at] == b'\n' && (*at == 0 || input[at - 1] != b'\r');
             return Ok((0..input.len()).find(ends).map(|at| at + 1));
         }
@@ -185,7 +185,7 @@ impl HttpEmitter {
     }
 }
 
-/// Enough of an answer to recognise it in a message.
+/// Returns the first 400 bytes of a response, for error messages.
 fn preview(response: &[u8]) -> String {
     String::from_utf8_lossy(&response[..response.len().min(400)]).replace("\r\n", " ")
 }
@@ -196,7 +196,8 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of two emits when the server answers so, in pieces of any size.
+    /// Sends two emits to a server that replies with `responses`, and returns the number of
+    /// responses recorded. Asserts that the result is the same for several chunk sizes.
     fn emit_twice(responses: &str, is_stream: bool) -> Result<u64, String> {
         let outcomes: Vec<_> = [1, 7, 999]
             .map(|chunk_size| emit_twice_chunked(responses, is_stream, chunk_size))
@@ -224,7 +225,7 @@ mod tests {
                 let _ = stream.write_all(bytes);
                 thread::sleep(Duration::from_micros(100));
             }
-            // Not closed before it was read.
+            // Keep the connection open until the client has read everything.
             let _ = stream.set_read_timeout(Some(Duration::from_millis(200)));
             let _ = io::copy(&mut stream, &mut io::sink());
         });

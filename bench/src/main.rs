@@ -1,7 +1,7 @@
-//! `tidings-load`: puts clients and emits on a Socket.IO server, and says what that took as one line of JSON.
+//! `tidings-load`: a Socket.IO load generator that reports its measurements as one line of JSON.
 //!
-//! It is a process of its own, so that a server's CPU time and memory can be read from `/proc` without the load in
-//! them. One thread reads for all clients, a second one emits, a third one asks for the probes.
+//! It runs as a separate process, so that the server's CPU time and memory in `/proc` exclude the
+//! load generator. One thread drives all clients, a second emits, and a third runs the probes.
 
 use std::{
     io::{self, Write},
@@ -26,18 +26,18 @@ mod source;
 mod stats;
 mod target;
 
-/// A measurement that could not be made, or in which something went missing.
+/// Exit code when a measurement failed or events went missing.
 const EXIT_FAILED: u8 = 1;
 
-/// Loads a Socket.IO server and reports what it took, as one line of JSON.
+/// Put load on a Socket.IO server and print the measurements as one line of JSON.
 #[derive(Debug, Parser)]
 #[command(name = "tidings-load", version)]
 enum Cli {
-    /// Emits to clients: CPU time of the server for each emit and delivery, and latency.
+    /// Emit to connected clients; measure latency and server CPU time per emit and per delivery.
     Emit(scenario::emit::EmitScenario),
-    /// Everybody connects and subscribes: CPU time of the server for each, and how long it takes.
+    /// Connect and subscribe all clients; measure time to ready and server CPU time per client.
     Connect(scenario::connect::ConnectScenario),
-    /// Clients that say nothing: memory of the server for each, before and after a flood.
+    /// Hold idle clients; measure server memory per connection, before and after a flood of emits.
     Idle(scenario::idle::IdleScenario),
 }
 
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
         },
         Err(error) => format!("{error:#}"),
     };
-    // Where stderr is gone too, the exit code still tells.
+    // If stderr is closed too, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "tidings-load: {reason}");
     ExitCode::from(EXIT_FAILED)
 }

@@ -1,5 +1,7 @@
-//! Other clients, who ask something of the server while it is busy. They have a thread and a fleet
-//! of their own, so that what they wait for is the server and not the generator's own reading.
+//! Probe clients, which measure acknowledgement latency while the server is under load.
+//!
+//! They have their own thread and fleet, so that the latency reflects the server and not the load
+//! generator's own reading.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -12,25 +14,25 @@ use serde_json::{Value, json};
 
 use crate::{clock, fleet::Fleet, target::TargetOptions};
 
-/// The longest sleep of a thread that must also notice that it is to stop.
+/// Longest wait before the probe thread checks its stop flag.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// What they ask: to join a room to which nothing is sent.
+/// The probe request: subscribe to a room that receives no emits.
 const PROBE_EVENT: &str = r#"["subscribe:probe",{}]"#;
 
-/// How many ask, and how often.
+/// Number and rate of probe clients.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProbeOptions {
-    /// Further clients that subscribe to nothing, and each ask something of the server over and
-    /// over while it is measured.
+    /// Number of extra clients that receive no emits and repeatedly request an acknowledgement
+    /// during the measurement.
     #[arg(long, default_value_t = 0)]
     pub(crate) probes: usize,
-    /// Time from one event of a probe to its next, unless that waits for the acknowledgement.
+    /// Interval between a probe's requests. A request also waits for the previous acknowledgement.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     probe_interval_ms: u64,
 }
 
 impl ProbeOptions {
-    /// Connects them, beside the clients of `subject`.
+    /// Connects the probe clients, numbered after the regular clients.
     pub(crate) fn connect(&self, options: &TargetOptions) -> Result<Fleet> {
         let mut probe_options = options.clone();
         (probe_options.clients, probe_options.subscribe) = (self.probes, None);
@@ -39,10 +41,10 @@ impl ProbeOptions {
         Ok(fleet)
     }
 
-    /// Asks until told to stop, and waits for the acknowledgements that are due.
+    /// Sends probes until `stop` is set, then waits up to `grace` for the pending acknowledgements.
     pub(crate) fn run(&self, fleet: &mut Fleet, stop: &AtomicBool, grace: Duration) -> Result<()> {
         let (start, interval) = (clock::now(), self.probe_interval_ms * 1_000_000);
-        // Spread over the interval, so that they do not ask all at once.
+        // Stagger the probes over the interval.
         let spread =
             (0..self.probes as u64).map(|index| start + interval * index / self.probes as u64);
         let mut due: Vec<u64> = spread.collect();
@@ -61,8 +63,8 @@ impl ProbeOptions {
                     wait = wait.min(Duration::from_nanos(*due - now));
                     continue;
                 }
-                // What waits for the acknowledgement before counts from when it was due. The thread's own oversleeping
-                // is not the server's fault.
+                // A probe delayed by the previous acknowledgement is measured from its due time.
+                // Otherwise measure from now: this thread's oversleeping is not the server's fault.
                 fleet.send_probe(
                     index,
                     PROBE_EVENT,
@@ -78,7 +80,7 @@ impl ProbeOptions {
     }
 }
 
-/// What they saw, and whether every event was acknowledged as it should be.
+/// Returns the probes' report, and whether every probe was acknowledged without error.
 pub(crate) fn report(fleet: &Fleet) -> (Value, bool) {
     let (missing, refused, lost) = (pending_acks(fleet), fleet.stats.error_acks, fleet.losses());
     let is_valid = (missing, refused) == (0, 0) && lost.is_none();
@@ -89,7 +91,7 @@ pub(crate) fn report(fleet: &Fleet) -> (Value, bool) {
     )
 }
 
-/// How many wait for an acknowledgement.
+/// Counts the probes that are waiting for an acknowledgement.
 fn pending_acks(fleet: &Fleet) -> usize {
     fleet
         .clients()

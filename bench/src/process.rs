@@ -1,11 +1,11 @@
-//! What the kernel says of processes: CPU time and resident memory.
+//! Reads the CPU time and resident memory of processes from `/proc`.
 
 use std::{fs, time::Instant};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// CPU time of the server and of this process at one moment.
+/// CPU time of the server and of the load generator at one instant.
 pub(crate) struct CpuSample {
     pids: Vec<u32>,
     taken_at: Instant,
@@ -13,7 +13,7 @@ pub(crate) struct CpuSample {
     load: CpuTime,
 }
 
-/// What was used from one reading to another.
+/// Wall-clock and CPU time used between two samples.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CpuDelta {
     pub(crate) seconds: f64,
@@ -21,17 +21,17 @@ pub(crate) struct CpuDelta {
     load: CpuTime,
 }
 
-/// CPU time of all threads of a process, ended ones too, in seconds since it started.
+/// CPU seconds used by all threads of a process, including exited ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct CpuTime {
-    /// In its own code.
+    /// User time.
     user: f64,
-    /// There, and in the kernel on its behalf.
+    /// User plus system time.
     total: f64,
 }
 
 impl CpuSample {
-    /// Reads now; the server is all of `pids`.
+    /// Takes a sample. The server's time is the sum over `pids`.
     pub(crate) fn take(pids: Vec<u32>) -> Result<Self> {
         let mut server = CpuTime::default();
         for pid in &pids {
@@ -50,8 +50,8 @@ impl CpuSample {
         })
     }
 
-    /// What was used from then until now, taken as the work of the time until `end`: nothing
-    /// happened after it.
+    /// Returns the CPU time used since this sample. Wall-clock time is counted only up to `end`,
+    /// when the work finished.
     pub(crate) fn delta_until(&self, end: Instant) -> Result<CpuDelta> {
         let now = Self::take(self.pids.clone())?;
         let since = |now: CpuTime, then: CpuTime| CpuTime {
@@ -67,18 +67,18 @@ impl CpuSample {
 }
 
 impl CpuDelta {
-    /// The server's CPU time in microseconds for each of `count`.
+    /// Returns the server's CPU microseconds divided by `count`.
     pub(crate) fn cpu_us_per(&self, count: u64) -> f64 {
         self.server.total * 1e6 / count as f64
     }
 
-    /// The part of that in its own code.
+    /// Returns the server's user-mode CPU microseconds divided by `count`.
     pub(crate) fn user_us_per(&self, count: u64) -> f64 {
         self.server.user * 1e6 / count as f64
     }
 
-    /// How long it took, and how many cores both sides kept busy. With one near 1 in any of its threads, this process may
-    /// be the limit.
+    /// Reports the duration and the average number of cores used by each side. If a thread of the
+    /// load generator uses nearly a whole core, it may be the bottleneck.
     pub(crate) fn report(&self) -> Value {
         json!({
             "seconds": self.seconds,
@@ -88,14 +88,14 @@ impl CpuDelta {
     }
 }
 
-/// In clock ticks of usually 10 ms.
+/// Reads a process's CPU time. The resolution is one clock tick, usually 10 ms.
 fn cpu_time(pid: u32) -> Result<CpuTime> {
     let stat = read_proc_file(pid, "stat")?;
     parse_cpu_time(&stat).with_context(|| format!("process {pid} has no CPU time"))
 }
 
-/// Fields 14 and 15 of `proc_pid_stat(5)`. The name in field 2 may hold spaces and brackets, so
-/// counting starts behind its last bracket.
+/// Parses fields 14 and 15 of `proc_pid_stat(5)`. The name in field 2 may contain spaces and
+/// parentheses, so counting starts after the last `)`.
 fn parse_cpu_time(stat: &str) -> Option<CpuTime> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);
@@ -109,7 +109,7 @@ fn parse_cpu_time(stat: &str) -> Option<CpuTime> {
     })
 }
 
-/// Memory of a process in KiB: `VmRSS` is resident, `VmHWM` the most that ever was.
+/// Reads a memory field in KiB: `VmRSS` for the resident size, `VmHWM` for its peak.
 pub(crate) fn memory_kib(pid: u32, field: &str) -> Result<f64> {
     let status = read_proc_file(pid, "status")?;
     let line = status

@@ -1,28 +1,28 @@
-//! Rooms, and who is in them: drawn from a seed, so that nothing need be stored.
+//! Assigns clients and emits to rooms. Membership is derived from a seed, so it need not be stored.
 
 use std::collections::BTreeSet;
 
 use clap::Args;
 
-/// The rooms, and which of them emits go to.
+/// Room layout, and the distribution of emits over rooms.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RoomOptions {
-    /// How many rooms there are. By default all clients are in one.
+    /// Number of rooms. By default all clients share one.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) rooms: u32,
-    /// How many of them each client is in: by number, so that with a room for each client nobody
-    /// shares one, and all further ones by chance.
+    /// Number of rooms per client. The first is chosen by client number, so no two clients share it
+    /// if there are enough rooms; the rest are random.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rooms_per_client: u32,
-    /// How many rooms are hot; they are the first ones. Without any, all take turns.
+    /// Number of hot rooms, starting from the first. With none, emits go to all rooms in turn.
     #[arg(long, default_value_t = 0)]
     pub(crate) hot: u32,
-    /// Share of the emits that go to hot rooms.
+    /// Fraction of emits that go to hot rooms.
     #[arg(long, default_value_t = 0.8)]
     pub(crate) hot_share: f64,
 }
 
-/// Some events, told apart from others by their numbers.
+/// Count and order-independent digest of a set of events, identified by sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EventDigest {
     pub(crate) count: u64,
@@ -30,7 +30,7 @@ pub(crate) struct EventDigest {
 }
 
 impl RoomOptions {
-    /// The rooms of a client, in order.
+    /// Returns a client's rooms, sorted.
     pub(crate) fn rooms_for_client(&self, client: usize) -> Box<[u32]> {
         let mut rng = fastrand::Rng::with_seed(client as u64);
         let mut chosen = BTreeSet::from([(client % self.rooms as usize) as u32]);
@@ -40,7 +40,7 @@ impl RoomOptions {
         chosen.into_iter().collect()
     }
 
-    /// Where the emit with this number goes.
+    /// Picks the room for the emit with this sequence number.
     pub(crate) fn pick_room(&self, number: u64, rng: &mut fastrand::Rng) -> u32 {
         match self.hot {
             0 => (number % u64::from(self.rooms)) as u32,
@@ -53,15 +53,15 @@ impl RoomOptions {
 }
 
 impl EventDigest {
-    /// Counts the event with this number.
+    /// Adds the event with this sequence number.
     pub(crate) fn record(&mut self, number: u64) {
         self.count += 1;
-        // Sums of numbers are the same for many sets, those of what is drawn from them are not.
+        // Hash first: plain sums of sequence numbers would collide for many sets.
         let mixed = fastrand::Rng::with_seed(number).u64(..);
         self.digest = self.digest.wrapping_add(mixed);
     }
 
-    /// Both together.
+    /// Returns the digest of both sets combined.
     pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             count: self.count + other.count,

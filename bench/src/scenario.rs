@@ -1,4 +1,4 @@
-//! What is measured. Each scenario connects a fleet, does one thing, and returns its report.
+//! Benchmark scenarios. Each connects a fleet, runs one workload, and returns a JSON report.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ pub(crate) mod connect;
 pub(crate) mod emit;
 pub(crate) mod idle;
 
-/// Connects the clients, each of which must get through at once; also tells what that cost.
+/// Connects all clients without retries. Returns the fleet and a report of what connecting cost.
 fn connect_fleet(options: &TargetOptions) -> Result<(Fleet, Value)> {
     let before = CpuSample::take(options.pids())?;
     let mut fleet = Fleet::new(options, 0)?;
@@ -21,7 +21,7 @@ fn connect_fleet(options: &TargetOptions) -> Result<(Fleet, Value)> {
     Ok((fleet, cost))
 }
 
-/// Both objects as one.
+/// Merges two JSON objects.
 fn merge_reports(mut report: Value, more: Value) -> Value {
     if let (Value::Object(report), Value::Object(more)) = (&mut report, more) {
         report.extend(more);

@@ -1,4 +1,4 @@
-//! What is emitted, and what clients must get of it.
+//! Generates emit bodies and tracks which events each client should receive.
 
 use clap::Args;
 
@@ -7,49 +7,49 @@ use crate::{
     target::TargetOptions,
 };
 
-/// What an emit is, and where it goes.
+/// Format and destination of emits.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct EmitOptions {
-    /// Where emits are posted.
+    /// URL that emits are posted to.
     #[arg(long, value_name = "http://IP:PORT/PATH")]
     pub(crate) emit_url: String,
-    /// A header for it, as a whole line; may be given again.
+    /// Extra request header, as `Name: value`. May be repeated.
     #[arg(long, value_name = "HEADER")]
     pub(crate) emit_header: Vec<String>,
-    /// Its body. `"seq":{seq}`, the emit's number, must reach the clients; with several rooms for
-    /// each, `"symbol":"S{room}"`, too. `"ts":{now}` makes latency known.
+    /// Template of an emit's body. Clients must receive `"seq":{seq}`, the sequence number, and
+    /// also `"symbol":"S{room}"` if they are in several rooms. Add `"ts":{now}` to measure latency.
     #[arg(long)]
     emit_body: String,
-    /// Emits in one POST, as a JSON list. They are due together.
+    /// Number of emits per POST, sent as a JSON array. They share one due time.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub(crate) batch: u64,
-    /// Emits are lines of one POST that does not end, answered line by line.
+    /// Send emits as lines of one streaming POST, with one response line each.
     #[arg(long)]
     pub(crate) stream: bool,
-    /// HTTP connections that emits go by. On one, a server may answer them one after the other.
+    /// Number of HTTP connections for emits. A server may process the requests of one connection
+    /// serially.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub(crate) connections: u64,
-    /// Emits that may be without an answer when nothing else sets the pace.
+    /// Maximum number of emits without a response, when emitting as fast as possible.
     #[arg(long, default_value_t = 64)]
     pub(crate) in_flight: u64,
-    /// Events that clients may miss then before the next emit. With many more a server would give
-    /// up some clients as too slow.
+    /// Maximum number of undelivered events, when emitting as fast as possible. With many more, a
+    /// server would drop clients as slow readers.
     #[arg(long, default_value_t = 1 << 16)]
     pub(crate) undelivered: u64,
 }
 
-/// Where bodies come from.
+/// Generator of emit bodies, with a record of what was sent to each room.
 pub(crate) struct EmitSource {
     pub(crate) emits: EmitOptions,
     rooms: RoomOptions,
     rng: fastrand::Rng,
-    /// Number of the next emit.
     next_seq: u64,
-    /// Clients in each room.
+    /// Number of clients in each room.
     members: Vec<u64>,
-    /// What was emitted to each room.
+    /// Digest of the events emitted to each room.
     sent: Vec<EventDigest>,
-    /// For each room one more than the number of its latest emit; 0 if it had none.
+    /// For each room, the latest sequence number plus one; 0 before the first emit.
     pub(crate) newest: Vec<u32>,
 }
 
@@ -71,7 +71,8 @@ impl EmitSource {
         }
     }
 
-    /// Appends the next body, whose events count from `due`; how many of them clients get.
+    /// Appends the next request body, timestamped with `due`. Returns the number of deliveries it
+    /// should cause.
     pub(crate) fn append_next_body(&mut self, due: u64, body: &mut String) -> u64 {
         let EmitOptions { batch, stream, .. } = self.emits;
         let (open, separator, close) = match (stream, batch) {
@@ -96,7 +97,7 @@ impl EmitSource {
         deliveries
     }
 
-    /// What was emitted to these rooms.
+    /// Returns the combined digest of the events emitted to `rooms`.
     pub(crate) fn sent_to(&self, rooms: &[u32]) -> EventDigest {
         let sent = rooms.iter().map(|room| self.sent[*room as usize]);
         sent.fold(EventDigest::default(), EventDigest::merge)

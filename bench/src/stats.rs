@@ -1,47 +1,47 @@
-//! What all clients together have seen.
+//! Statistics aggregated over all clients.
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-/// Longer times count as this, an hour.
+/// Largest recordable latency, one hour. Longer values are clamped.
 const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
-/// Digits of a time that are kept.
+/// Precision of the histograms.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// Times in nanoseconds.
+/// Histogram of durations in nanoseconds.
 pub(crate) struct LatencyHistogram(Histogram<u64>);
 
-/// Sums over all clients.
+/// Counters and histograms aggregated over all clients.
 #[derive(Default)]
 pub(crate) struct FleetStats {
-    /// Clients that are connected and have subscribed.
+    /// Number of clients that are connected and subscribed.
     pub(crate) ready: usize,
-    /// From a client's first try to connect until it was ready.
+    /// Time from a client's first connection attempt until it was ready.
     pub(crate) time_to_ready: LatencyHistogram,
-    /// Events.
+    /// Number of events received.
     pub(crate) events: u64,
-    /// Bytes of their packets, without WebSocket heads.
+    /// Total size of the event packets, without WebSocket frame headers.
     pub(crate) bytes: u64,
-    /// From the stamp in an event to its reading.
+    /// Time from an event's timestamp until it was read.
     pub(crate) latency: LatencyHistogram,
-    /// Events that should not have come as they did.
     pub(crate) faults: DeliveryFaults,
-    /// From a probe's event to its acknowledgement.
+    /// Time from a probe event to its acknowledgement.
     pub(crate) ack_latency: LatencyHistogram,
-    /// Acknowledgements of probes that said `ok: false`.
+    /// Number of probe acknowledgements with `ok: false`.
     pub(crate) error_acks: u64,
-    /// Where numbers were found in the packet before.
+    /// Offsets of the timestamp, sequence number and room in the previous packet; see
+    /// `find_number`.
     pub(crate) field_offsets: [usize; 3],
 }
 
-/// What was wrong with events.
+/// Counts of incorrectly delivered events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeliveryFaults {
-    /// Older than the one before on the same client and of the same room.
+    /// Events older than the client's previous event of the same room.
     pub(crate) out_of_order: u64,
-    /// The same again.
+    /// Events with the same sequence number as the client's previous event of that room.
     pub(crate) duplicates: u64,
-    /// Without a number, or of a room that the client is not in.
+    /// Events without a sequence number, or for a room that the client is not in.
     pub(crate) unexpected: u64,
 }
 
@@ -58,7 +58,7 @@ impl LatencyHistogram {
     }
 
     pub(crate) fn add(&mut self, others: &Self) {
-        // Both have the same limits.
+        // Cannot fail: both histograms have the same bounds.
         let _ = self.0.add(&others.0);
     }
 
@@ -66,7 +66,7 @@ impl LatencyHistogram {
         self.0.len()
     }
 
-    /// Quantiles in microseconds, or null when nothing was recorded.
+    /// Returns quantiles in microseconds, or null if nothing was recorded.
     pub(crate) fn quantiles(&self) -> Value {
         let micros = |quantile| self.0.value_at_quantile(quantile) as f64 / 1e3;
         match self.0.len() {
@@ -81,7 +81,8 @@ impl LatencyHistogram {
     }
 }
 
-/// The number behind a key such as `"ts":`. Packets of one kind hold it at the same `place`, so that is looked at first.
+/// Returns the number that follows `key`, such as `"ts":`. Fast path: similar packets have the key
+/// at the same offset, so `offset_hint` is tried first and updated on a miss.
 pub(crate) fn find_number(packet: &[u8], key: &[u8], offset_hint: &mut usize) -> Option<u64> {
     if !packet
         .get(*offset_hint..)
@@ -92,7 +93,7 @@ pub(crate) fn find_number(packet: &[u8], key: &[u8], offset_hint: &mut usize) ->
     parse_digits(&packet[*offset_hint + key.len()..])
 }
 
-/// The decimal number that `text` starts with.
+/// Parses the decimal number at the start of `text`.
 pub(crate) fn parse_digits(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit());
     let add = |number: Option<u64>, digit: &u8| {

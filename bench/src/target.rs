@@ -1,4 +1,4 @@
-//! The server under test, and the clients that it gets.
+//! Command-line options that describe the server under test and its clients.
 
 use std::{fs, io, net::SocketAddr, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
 
@@ -6,53 +6,54 @@ use clap::Args;
 
 use crate::rooms::RoomOptions;
 
-/// The server and its clients.
+/// Options shared by all scenarios.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetOptions {
     /// Address that clients connect to.
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) target: SocketAddr,
-    /// Process of the server, on this machine.
+    /// Process id of the server, which must run on this machine.
     #[arg(long)]
     pub(crate) pid: u32,
-    /// A further process whose CPU time counts as the server's; may be given again.
+    /// Another process whose CPU time counts as the server's. May be repeated.
     #[arg(long, value_name = "PID")]
     pub(crate) beside: Vec<u32>,
-    /// Path of Socket.IO.
+    /// URL path of the Socket.IO endpoint.
     #[arg(long, default_value = "/socket.io/")]
     pub(crate) path: String,
-    /// How many clients.
+    /// Number of clients.
     #[arg(long, default_value_t = 1000)]
     pub(crate) clients: usize,
-    /// How many may be connecting at once.
+    /// Maximum number of clients connecting at once.
     #[arg(long, default_value_t = 64)]
     pub(crate) concurrency: usize,
-    /// Seconds until all must be connected.
+    /// Seconds within which all clients must be connected.
     #[arg(long, default_value = "60", value_parser = parse_seconds)]
     pub(crate) connect_timeout: Duration,
-    /// Seconds that missing events are waited for.
+    /// Seconds to wait for missing events.
     #[arg(long, default_value = "20", value_parser = parse_seconds)]
     pub(crate) grace: Duration,
-    /// Clients speak TLS, and trust the authorities in this PEM file. Each shakes hands in full.
+    /// Connect with TLS and trust the CA certificates in this PEM file. Sessions are not resumed.
     #[arg(long, value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
-    /// JSON object sent with CONNECT; {n} is the client's number, @FILE has a line for each.
+    /// JSON object sent with CONNECT. {n} is replaced by the client's number; @FILE reads one line
+    /// per client.
     #[arg(long, default_value = "")]
     pub(crate) auth: PerClientTemplate,
-    /// JSON array sent as an event once connected, its acknowledgement awaited. {rooms} is the JSON
-    /// array of the client's rooms: S0, S1, …
+    /// JSON array sent as an event after connecting; its acknowledgement is awaited. {rooms} is
+    /// replaced by a JSON array of the client's rooms: S0, S1, …
     #[arg(long)]
     pub(crate) subscribe: Option<String>,
     #[command(flatten)]
     pub(crate) rooms: RoomOptions,
 }
 
-/// A text per client: one for all, or a line for each.
+/// A string for each client: one template for all, or one line of a file each.
 #[derive(Clone, Debug)]
 pub(crate) struct PerClientTemplate(Arc<[String]>);
 
 impl TargetOptions {
-    /// All processes whose CPU time is the server's.
+    /// Returns all processes whose CPU time counts as the server's.
     pub(crate) fn pids(&self) -> Vec<u32> {
         [&[self.pid], &self.beside[..]].concat()
     }
@@ -73,14 +74,14 @@ impl FromStr for PerClientTemplate {
 }
 
 impl PerClientTemplate {
-    /// The text of a client; where there are fewer lines, they begin anew.
+    /// Returns the string for a client. Wraps around if there are fewer lines than clients.
     pub(crate) fn for_client(&self, client: usize) -> String {
         let text = self.0.get(client % self.0.len().max(1));
         text.map_or_else(String::new, |text| text.replace("{n}", &client.to_string()))
     }
 }
 
-/// A time that is not negative and not absurd.
+/// Parses a finite, non-negative number of seconds.
 pub(crate) fn parse_seconds(text: &str) -> Result<Duration, String> {
     let time = text
         .parse()

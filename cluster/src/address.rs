@@ -27,13 +27,13 @@ pub struct HostPort {
     pub port: Option<u16>,
 }
 
-/// Why a node has no address to advertise.
+/// Error choosing an address to advertise.
 #[derive(Debug, thiserror::Error)]
 pub enum AdvertiseError {
     /// The configured name has no address that the node listens on.
     #[error("cluster.advertise = {name:?} does not resolve: {source}")]
     Unresolved {
-        /// The name.
+        /// The configured host name.
         name: String,
         /// The resolver's error.
         source: io::Error,
@@ -82,12 +82,12 @@ impl HostPort {
         Self::parse(text, |_| true)
     }
 
-    /// The host as an IP address, unless it is a name.
+    /// Returns the host as an IP address, or `None` if it is a name.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok().map(|ip: IpAddr| ip.to_canonical())
     }
 
-    /// Looks up the addresses, IPv4 first. `default_port` applies if none was written.
+    /// Resolves the host to its addresses, IPv4 first. `default_port` applies if none was given.
     pub async fn resolve(&self, default_port: u16) -> io::Result<Vec<SocketAddr>> {
         let target = (self.host.as_str(), self.port.unwrap_or(default_port));
         let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(target));
@@ -179,7 +179,7 @@ pub(crate) fn bind_address(listen: SocketAddr, advertise: SocketAddr) -> SocketA
     }
 }
 
-/// Whether a node with these addresses can send to `target`.
+/// Returns whether a node with these addresses can send to the address family of `target`.
 pub fn supports_family_of(listen: SocketAddr, advertise: SocketAddr, target: SocketAddr) -> bool {
     let bound = bind_address(listen, advertise).ip();
     bound == Ipv6Addr::UNSPECIFIED || bound.to_canonical().is_ipv4() == target.is_ipv4()

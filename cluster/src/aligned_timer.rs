@@ -1,25 +1,27 @@
-//! The moments at which tasks wake that only look whether there is something to do. They are the same for all: a
-//! thread that wakes once for many tasks costs little more than for one.
+//! Timer ticks that are aligned across all polling tasks.
+//!
+//! Waking a thread once for many tasks costs little more than waking it for one.
 
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-/// How far these moments are apart.
+/// Interval between aligned ticks.
 pub const ALIGNED_TICK: Duration = Duration::from_millis(500);
 
-/// The first of them. The clock of a test that makes its own time begins there, too.
+/// Time of the first tick. The clock of a test with virtual time starts here too.
 static ORIGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
 
-/// The first such moment after `time`, at most a [`BEAT`] later.
+/// Returns the first aligned tick after `time`, at most [`ALIGNED_TICK`] later.
 pub fn next_tick_after(time: Instant) -> Instant {
     let origin = Instant::from_std(*ORIGIN);
     let ticks = time.saturating_duration_since(origin).as_millis() / ALIGNED_TICK.as_millis() + 1;
     origin + ALIGNED_TICK * ticks as u32
 }
 
-/// Ticks at these moments, once in a period of whole beats. Those that are missed are left out.
+/// Returns an interval that fires on aligned ticks and skips missed ones. `period` must be a
+/// multiple of [`ALIGNED_TICK`].
 pub fn aligned_interval(period: Duration) -> Interval {
     let mut ticks = interval_at(next_tick_after(Instant::now()), period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

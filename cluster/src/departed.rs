@@ -1,8 +1,9 @@
-//! PURE: nodes that are gone, and how they are kept from piling up when nodes are replaced.
+//! PURE: tracks departed nodes, and keeps them from accumulating when nodes are replaced.
 //!
-//! chitchat tells a new node of every dead node that it remembers, and the new node starts its own
-//! grace period for each. Under constant replacement none would ever be forgotten. So digests are
-//! edited: a peer that does not know a dead node is sent neither its id nor its state.
+//! chitchat sends a new node every dead node that it remembers, and the new node starts its own
+//! grace period for each. Under constant replacement none would ever be forgotten. Gossip digests
+//! are therefore edited: a peer that does not know a dead node is sent neither its id nor its
+//! state.
 
 use std::{
     cmp::Reverse,
@@ -12,45 +13,46 @@ use std::{
 
 use chitchat::{ChitchatId, Deserializable, Serializable};
 
-/// Departed nodes that are listed and dialed, unless `cluster.size` is larger.
+/// Maximum number of departed nodes that are listed and dialed, unless `cluster.size` is larger.
 const MAX_RECENT_DEPARTURES: usize = 8;
 /// Time for which a node that left cleanly is listed.
 const LIST_AFTER_LEAVE_MS: u64 = 60_000;
 
 /// Length of a chitchat message's header: magic number, version, type.
 const HEADER_LEN: usize = 4;
-/// The types whose header a digest follows: `Syn` and `SynAck`.
+/// Message types that have a digest after the header: `Syn` and `SynAck`.
 const TYPES_WITH_DIGEST: [u8; 2] = [0, 1];
 /// Length of a digest entry after its id: heartbeat, last collected version, maximum version.
 const VERSIONS_LEN: usize = 24;
 
-/// One start of a node as gossip knows it.
+/// One run (generation) of a node, as known to gossip.
 #[derive(Clone, Debug)]
 pub(crate) struct Incarnation {
     pub(crate) id: ChitchatId,
-    /// Whether it is alive, or has a link to this node and may be about to be.
+    /// Whether the node is alive, or has a link to this node and may be declared alive soon.
     pub(crate) is_present: bool,
-    /// Whether it announced its stop.
+    /// Whether the node announced its shutdown.
     pub(crate) has_left: bool,
 }
 
-/// The starts of nodes that gossip remembers and that are gone.
+/// Incarnations that are gone but that gossip still remembers.
 #[derive(Debug, Default)]
 pub(crate) struct DepartedNodes {
-    /// When each was first seen to be gone.
+    /// Time at which each incarnation was first seen to be gone.
     gone_at_ms: HashMap<ChitchatId, u64>,
-    /// Starts that announced their stop.
+    /// Incarnations that announced their shutdown.
     left: HashSet<ChitchatId>,
     /// The latest departures, one for each name that no present node has.
     recent: Vec<ChitchatId>,
-    /// Addresses of the other departures.
+    /// Addresses of older departures, which are no longer dialed.
     retired: HashSet<SocketAddr>,
-    /// The departed starts in the latest digest of each peer.
+    /// Departed incarnations listed in the latest digest of each peer.
     known_by: HashMap<SocketAddr, HashSet<ChitchatId>>,
 }
 
 impl DepartedNodes {
-    /// Takes gossip's whole view of the other nodes of a cluster of `size`.
+    /// Updates the departures from gossip's complete view of the other nodes. `size` is the
+    /// configured cluster size.
     pub(crate) fn update(&mut self, incarnations: &[Incarnation], size: usize, now_ms: u64) {
         let (present, gone): (Vec<_>, Vec<_>) = incarnations.iter().partition(|it| it.is_present);
         let since = |id: &ChitchatId| self.gone_at_ms.get(id).copied().unwrap_or(now_ms);
@@ -74,17 +76,17 @@ impl DepartedNodes {
         });
     }
 
-    /// Addresses at which recently departed nodes may come back.
+    /// Returns the addresses at which recently departed nodes may come back.
     pub(crate) fn recent_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.recent.iter().map(|id| id.gossip_advertise_addr)
     }
 
-    /// Whether an address is only that of a node that is not worth dialing any more.
+    /// Returns whether `address` belongs only to a node that departed too long ago to be dialed.
     pub(crate) fn is_retired(&self, address: SocketAddr) -> bool {
         self.retired.contains(&address)
     }
 
-    /// Whether the latest start of a node announced its stop.
+    /// Returns whether the latest incarnation of a node announced its shutdown.
     pub(crate) fn has_left(&self, name: &str) -> bool {
         let gone = self.gone_at_ms.keys().chain(&self.left);
         let incarnations = gone.filter(|id| *id.node_id == *name);
@@ -92,7 +94,8 @@ impl DepartedNodes {
         latest.is_some_and(|id| self.left.contains(id))
     }
 
-    /// Whether operators are shown a start. Only departures that are no longer recent are hidden.
+    /// Returns whether an incarnation appears in the cluster status. Only departures that are no
+    /// longer recent are hidden.
     pub(crate) fn is_listed(&self, name: &str, generation: u64, now_ms: u64) -> bool {
         let mut gone = self.gone_at_ms.iter();
         let found = gone.find(|(id, _)| *id.node_id == *name && id.generation_id == generation);
@@ -102,7 +105,7 @@ impl DepartedNodes {
         })
     }
 
-    /// Removes from an outgoing message's digest the departed starts that `to` does not know.
+    /// Removes the departed incarnations that `to` does not know from an outgoing message's digest.
     pub(crate) fn edit_outgoing(&self, to: SocketAddr, message: Vec<u8>) -> Vec<u8> {
         let Some(mut parts) = self.split(&message) else {
             return message;
@@ -114,8 +117,8 @@ impl DepartedNodes {
         parts.join().unwrap_or(message)
     }
 
-    /// Adds to an incoming message's digest the departed starts that `from` does not know, as if
-    /// it had all their state. Otherwise chitchat would send that state in every round.
+    /// Pads an incoming message's digest with the departed incarnations that `from` does not know,
+    /// as if it had all their state. Otherwise chitchat would send that state in every round.
     pub(crate) fn edit_incoming(&mut self, from: SocketAddr, message: Vec<u8>) -> Vec<u8> {
         let Some(mut parts) = self.split(&message) else {
             return message;
@@ -123,7 +126,7 @@ impl DepartedNodes {
         let ids = parts.entries.iter().map(|(id, _)| id);
         let known = ids.filter(|id| self.gone_at_ms.contains_key(id));
         let known: HashSet<ChitchatId> = known.cloned().collect();
-        // A heartbeat of 0 is no sign of life.
+        // A heartbeat of 0 does not count as a sign of life.
         let mut up_to_date = [u8::MAX; VERSIONS_LEN];
         up_to_date[..8].fill(0);
         let unknown = self.gone_at_ms.keys().filter(|id| !known.contains(id));
@@ -133,14 +136,15 @@ impl DepartedNodes {
         parts.join().unwrap_or(message)
     }
 
-    /// Takes a message apart, unless there is nothing to edit.
+    /// Parses a message for editing. Returns `None` if there is nothing to edit.
     fn split<'a>(&self, message: &'a [u8]) -> Option<SplitMessage<'a>> {
         let is_needed = !self.gone_at_ms.is_empty();
         is_needed.then(|| SplitMessage::split(message)).flatten()
     }
 }
 
-/// A message around its digest, which chitchat (pinned to one version) keeps private.
+/// A chitchat message split around its digest, which chitchat (pinned to one version) keeps
+/// private.
 struct SplitMessage<'a> {
     header: &'a [u8; HEADER_LEN],
     entries: Vec<(ChitchatId, [u8; VERSIONS_LEN])>,
@@ -196,7 +200,8 @@ mod tests {
         ChitchatId::new(format!("n{number}"), 1, test_address(number))
     }
 
-    /// Node 0 is present; nodes 1 to `last` went one after the other, the even ones cleanly.
+    /// Returns the state in which node 0 is present and nodes 1 to `last` departed in turn, the
+    /// even ones cleanly.
     fn after_departures(last: u16) -> DepartedNodes {
         let mut departed = DepartedNodes::default();
         for upto in 1..=last {
@@ -210,7 +215,7 @@ mod tests {
         departed
     }
 
-    /// A `Syn` of chitchat whose digest names these nodes.
+    /// Encodes a chitchat `Syn` whose digest lists these nodes.
     fn syn_message(numbers: &[u16]) -> Vec<u8> {
         let (cluster_id, digest) = ("test".to_owned(), Default::default());
         let empty = ChitchatMessage::Syn { cluster_id, digest }.serialize_to_vec();

@@ -1,5 +1,7 @@
-//! A protocol of the program's own among the nodes. Links carry its frames, and gossip its texts. The cluster reads
-//! neither, but for the ids by which it is told that a node is gone for good.
+//! Extension point for an application-defined protocol between nodes.
+//!
+//! Links carry the extension's frames, and gossip carries its key-value entries. The cluster
+//! interprets neither, except for the data ids that mark a node as permanently removed.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -8,50 +10,53 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use crate::{Cluster, proto::Lifecycle};
 
-/// What gossip tells of a node for its extension: names and values, in the order in which others learn them.
+/// Key-value pairs that a node gossips for its extension, in the order in which peers learn them.
 pub type GossipEntries = Vec<(String, String)>;
 
-/// The name of the text that says whose data a node has.
+/// Gossip key for the id of the data that a node holds.
 pub const DATA_ID_KEY: &str = "id";
-/// The same of a node that has left for good.
+/// Gossip key for the data id of a node that has left permanently.
 pub const LAST_DATA_ID_KEY: &str = "last-id";
-/// Begins the name of a text that says that data of this id will not come back: its node is not shown any more.
+/// Prefix of a gossip key that marks a data id as permanently gone. Its node is no longer listed.
 pub const FORGOTTEN_KEY_PREFIX: &str = "forgotten/";
 
-/// One node's part in the protocol.
+/// This node's implementation of the extension protocol.
 pub trait Extension: Send + Sync + 'static {
-    /// What is said first on each new link to a peer, as [`framed`](crate::framed) makes it.
+    /// Returns the frames to send first on each new link to a peer, encoded by
+    /// [`length_prefixed`](crate::length_prefixed).
     fn initial_frames(&self) -> Vec<Bytes>;
 
-    /// Hears one link from a peer.
+    /// Creates the listener for one inbound link from `peer`.
     fn listener(&self, peer: &str) -> Box<dyn FrameListener>;
 }
 
-/// Hears what one link brings, in order.
+/// Receives the extension frames of one link, in order.
 pub trait FrameListener: Send {
-    /// Takes a frame. The permit bounds what waits, and is to be kept until the frame is done with. False if no more
-    /// is to be read; an error breaks the link.
+    /// Handles a frame. `permit` bounds the buffered bytes and must be held until the frame has
+    /// been processed.
+    ///
+    /// Returns `false` to stop reading. An error breaks the link.
     fn on_frame(&mut self, frame: Bytes, permit: OwnedSemaphorePermit) -> io::Result<bool>;
 }
 
-/// A live peer, with what gossip tells of it.
+/// A live peer and the entries that it gossips for its extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerGossip {
-    /// Its name.
+    /// The peer's node name.
     pub name: Arc<str>,
-    /// How far its life in the cluster has come.
+    /// The peer's lifecycle state.
     pub lifecycle: Lifecycle,
-    /// What is told for its extension.
+    /// Key-value pairs that the peer publishes for its extension.
     pub entries: BTreeMap<String, String>,
 }
 
 impl Cluster {
-    /// From now on the links carry an extension; with none, they do not any more.
+    /// Attaches an extension to the links, or detaches it with `None`.
     pub fn set_extension(&self, extension: Option<Arc<dyn Extension>>) {
         self.core.set_extension(extension);
     }
 
-    /// What gossip tells of this node for the extension, from now on.
+    /// Replaces the entries that this node gossips for its extension.
     pub fn set_gossip_entries(&self, entries: GossipEntries) {
         let entries = Some(Arc::new(entries));
         self.core
@@ -59,17 +64,18 @@ impl Cluster {
             .send_modify(|own| own.entries = entries);
     }
 
-    /// What gossip tells of the live peers, by their names.
+    /// Subscribes to the extension entries of the live peers, ordered by name.
     pub fn watch_peer_gossip(&self) -> watch::Receiver<Arc<Vec<PeerGossip>>> {
         self.core.peer_gossip.subscribe()
     }
 
-    /// Queues a frame of the extension for a peer, if it is there, as [`framed`](crate::framed) makes it. It may get lost.
+    /// Queues an extension frame, encoded by [`length_prefixed`](crate::length_prefixed), for a
+    /// linked peer. Delivery is not guaranteed.
     pub fn send_frame(&self, peer: &str, frame: Bytes) {
         self.core.send_extension(peer, frame);
     }
 
-    /// Frames of the extension that gave way as a peer did not keep up.
+    /// Returns the number of extension frames dropped because a peer did not keep up.
     pub fn dropped_extension_frames(&self) -> u64 {
         let dropped = &self.core.metrics.extension_dropped;
         dropped.load(std::sync::atomic::Ordering::Relaxed)

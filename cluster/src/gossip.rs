@@ -1,8 +1,10 @@
-//! chitchat's messages, carried over the links: one stream each. A message to an address without a
-//! link asks for one and is dropped; chitchat repeats itself several times a second.
+//! chitchat transport over the QUIC links, with one stream per message.
 //!
-//! Two nodes exchange what they know by a greeting, its answer, and what the answer lacked. Where nothing is new, the
-//! answer is all that is needed, and one of the two need not greet.
+//! A message to an address without a link triggers a dial and is dropped; chitchat retries several
+//! times a second.
+//!
+//! A gossip exchange consists of `Syn`, `SynAck` and `Ack`. When nothing has changed, the `Ack` is
+//! omitted, and only one of two nodes needs to send a `Syn`.
 
 use std::{
     collections::HashMap,
@@ -21,13 +23,13 @@ use tokio::sync::mpsc;
 
 use crate::net::Core;
 
-/// How often nodes gossip, and look who is silent: most of what a node with nothing to do costs.
+/// Interval of gossip rounds and failure detection. This is most of an idle node's CPU cost.
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_millis(400);
 
-/// The links as chitchat sees them.
+/// Adapts the links to chitchat's `Transport`.
 pub(crate) struct GossipTransport {
     core: Arc<Core>,
-    /// What comes in; taken by the one socket that there is.
+    /// Incoming messages. Taken when the only socket is opened.
     incoming: Mutex<Option<mpsc::Receiver<(SocketAddr, ChitchatMessage)>>>,
 }
 
@@ -64,7 +66,7 @@ impl Transport for GossipTransport {
 struct GossipSocket {
     core: Arc<Core>,
     incoming: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
-    /// When the last message came, which chitchat answers before it takes the next.
+    /// Arrival time of the last message, which chitchat answers before it receives the next.
     received_at_ms: u64,
     answered_syns: AnsweredSyns,
 }
@@ -80,7 +82,7 @@ impl Socket for GossipSocket {
             {
                 false
             }
-            // The node with the lesser address always greets.
+            // The node with the lower address always sends its `Syn`.
             ChitchatMessage::Syn { .. } => {
                 to > core.config.advertise
                     || !self.answered_syns.is_up_to_date(
@@ -115,7 +117,7 @@ impl Socket for GossipSocket {
     }
 }
 
-/// Whether a message has more than signs of life.
+/// Returns whether a message carries state changes rather than only heartbeats.
 fn has_delta(message: &ChitchatMessage) -> bool {
     match message {
         ChitchatMessage::SynAck { delta, .. } | ChitchatMessage::Ack { delta } => {
@@ -125,7 +127,7 @@ fn has_delta(message: &ChitchatMessage) -> bool {
     }
 }
 
-/// PURE: whose greetings this node has answered of late, and when they came.
+/// PURE: peers whose `Syn` this node answered recently, with its arrival time.
 #[derive(Debug, Default)]
 struct AnsweredSyns(HashMap<SocketAddr, u64>);
 
@@ -135,14 +137,14 @@ impl AnsweredSyns {
         self.0.insert(peer, received_at_ms);
     }
 
-    /// Whether a node was told all that there is, so lately that it need not be greeted.
+    /// Returns whether `peer` was sent the current state so recently that it needs no `Syn`.
     fn is_up_to_date(&self, peer: SocketAddr, updated_at_ms: u64, now_ms: u64) -> bool {
         let at_ms = self.0.get(&peer);
         at_ms.is_some_and(|at_ms| *at_ms > updated_at_ms && is_recent(*at_ms, now_ms))
     }
 }
 
-/// Whether it is less than the time between two greetings ago.
+/// Returns whether `at_ms` is less than one gossip interval ago.
 fn is_recent(at_ms: u64, now_ms: u64) -> bool {
     now_ms < at_ms + GOSSIP_INTERVAL.as_millis() as u64
 }
@@ -158,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    /// The magic number, version and kind of a message; then a digest of nodes, or blocks of changes.
+    /// Generates a message: magic number, version and type, then a node digest or delta blocks.
     fn gossip_message() -> impl Strategy<Value = Vec<u8>> {
         let node = ("[a-z]{0,4}", any::<[u8; 3]>()).prop_map(|(name, [a, b, c])| {
             let name = [&[name.len() as u8, 0], name.as_bytes()].concat();
@@ -214,7 +216,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_uses_bounded_memory(bytes in mutated(gossip_message())) {
-            // chitchat has a buffer for what may be compressed.
+            // chitchat allocates a buffer for decompression.
             assert_memory_bound_with_base(256 << 10, 40, &bytes, || {
                 ChitchatMessage::deserialize(&mut &bytes[..]).is_ok()
             });

@@ -1,5 +1,6 @@
-//! Who a node is to the others: a short-lived certificate for its name, minted from the cluster's
-//! key at start and renewed while it runs, and the TLS settings that ask the same of a peer.
+//! A node's TLS identity: a short-lived certificate for its name, and the mutual TLS configuration.
+//!
+//! The certificate is issued from the cluster key at startup and renewed while the node runs.
 
 use std::{
     fmt,
@@ -22,18 +23,18 @@ use rustls::{
 
 use crate::key::{ClusterKey, KeyError};
 
-/// How long a certificate holds.
+/// Validity period of a node certificate.
 pub(crate) const CERT_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// When it is replaced: links made in the meantime live on.
+/// Interval between certificate renewals. Established links are not affected.
 pub(crate) const CERT_RENEW_INTERVAL: Duration = Duration::from_secs(8 * 3600);
-/// How far a peer's clock may be behind ours.
+/// Maximum time by which a peer's clock may be behind ours.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(3600);
-/// The name that every node's certificate has, asked for when it is not known who will answer.
+/// DNS name in every node certificate, used as the server name when dialing an unknown node.
 pub(crate) const CLUSTER_SERVER_NAME: &str = "cluster.tidings.internal";
-/// What every handshake agrees on, so that nothing else is taken for a link.
+/// ALPN identifier, so that no other protocol is mistaken for a cluster link.
 const ALPN_PROTOCOL: &[u8] = b"tidings-cluster/1";
 
-/// A node's certificate, replaced from time to time.
+/// A node's certificate, which is renewed periodically.
 pub(crate) struct Identity {
     key: ClusterKey,
     node: String,
@@ -42,7 +43,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Mints the first certificate.
+    /// Issues the first certificate.
     pub(crate) fn new(key: ClusterKey, node: &str) -> Result<Arc<Self>, KeyError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let issued = issue_certificate(&key, node, &provider)?;
@@ -54,7 +55,7 @@ impl Identity {
         }))
     }
 
-    /// Mints another certificate, for the links to come.
+    /// Issues a new certificate for future links.
     pub(crate) fn renew(&self) -> Result<(), KeyError> {
         let issued = issue_certificate(&self.key, &self.node, &self.provider)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(issued);
@@ -68,7 +69,8 @@ impl Identity {
             .clone()
     }
 
-    /// How a node answers: TLS 1.3, and only to whom holds the cluster's key.
+    /// Returns the TLS configuration for accepting links: TLS 1.3, with a client certificate signed
+    /// by the cluster key.
     pub(crate) fn server_config(self: &Arc<Self>) -> Result<ServerConfig, KeyError> {
         let roots = Arc::new(self.key.root_store()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone())
@@ -85,7 +87,7 @@ impl Identity {
         Ok(config)
     }
 
-    /// How a node dials.
+    /// Returns the TLS configuration for dialing.
     pub(crate) fn client_config(self: &Arc<Self>) -> Result<ClientConfig, KeyError> {
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -98,7 +100,8 @@ impl Identity {
     }
 }
 
-/// Whether a peer's certificate, already verified against the cluster's key, is for this node.
+/// Returns whether a peer's certificate, already verified against the cluster key, was issued for
+/// `node`.
 pub(crate) fn is_valid_for_node(certificates: &[CertificateDer<'_>], node: &str) -> bool {
     let Some(leaf) = certificates.first() else {
         return false;
@@ -110,7 +113,7 @@ pub(crate) fn is_valid_for_node(certificates: &[CertificateDer<'_>], node: &str)
         .is_ok_and(|leaf| leaf.verify_is_valid_for_subject_name(&name).is_ok())
 }
 
-/// A node's name as certificates spell it.
+/// Returns the DNS name that stands for `node` in certificates.
 fn node_dns_name(node: &str) -> String {
     format!("{node}.node.tidings.internal")
 }

@@ -1,5 +1,6 @@
-//! The cluster's key: a private certificate authority, given in PEM or derived from a random
-//! secret. Whoever holds it is of the cluster; nothing else is asked.
+//! The cluster key: a private certificate authority, given in PEM or derived from a random secret.
+//!
+//! Possession of the key is the only requirement for joining the cluster.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,9 +13,7 @@ use rcgen::{
 use ring::hkdf;
 use rustls::RootCertStore;
 
-/// What begins a key in its file.
 const PEM_BEGIN: &str = "-----BEGIN PRIVATE KEY-----";
-/// What ends it.
 const PEM_END: &str = "-----END PRIVATE KEY-----";
 
 /// Minimum length of a random secret: 128 bits in hexadecimal.
@@ -26,24 +25,24 @@ const ED25519_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// Why a key cannot be used. Nothing changed, and no message quotes the key.
+/// Error loading a cluster key. No message quotes the key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// There is no key in it.
+    /// The input contains no key.
     #[error(
         "it holds no private key (PKCS #8) and no random secret of {MIN_SECRET_LEN} or more \
          letters and digits; `tidings cluster key` makes one"
     )]
     Empty,
-    /// A key in it cannot be read.
+    /// One of the keys cannot be parsed.
     #[error("key {number} in it cannot be read: {problem}")]
     Unreadable {
-        /// Which, from 1.
+        /// Position of the key in the input, starting at 1.
         number: usize,
-        /// What is wrong with it.
+        /// Description of the problem.
         problem: &'static str,
     },
-    /// A certificate could not be made.
+    /// A certificate could not be generated.
     #[error("a certificate cannot be made: {0}")]
     Certificate(String),
 }
@@ -54,8 +53,9 @@ impl KeyError {
     }
 }
 
-/// The cluster's key, or several while one takes another's place: the first signs, all are
-/// trusted. A cheap handle; prints without the key itself.
+/// The cluster key, or several during a rotation: the first signs, and all are trusted.
+///
+/// Cheap to clone. `Debug` redacts the key.
 #[derive(Clone)]
 pub struct ClusterKey(Arc<Vec<CertAuthority>>);
 
@@ -66,7 +66,7 @@ pub(crate) struct CertAuthority {
 }
 
 impl ClusterKey {
-    /// A new key, as the text of its file.
+    /// Generates a new key in PEM format.
     pub fn generate() -> Result<String, KeyError> {
         let key = KeyPair::generate().map_err(KeyError::certificate)?;
         Ok(key.serialize_pem().replace("\r\n", "\n"))
@@ -85,8 +85,9 @@ impl ClusterKey {
         Ok(Self(Arc::new(authorities?)))
     }
 
-    /// Reads a key file that was encoded in base64 to fit on one line, or that has lost its `BEGIN`
-    /// and `END` lines. Taken for random secrets, either would give another key than the file.
+    /// Reads a key file that was encoded in base64 to fit on one line, or that has lost its
+    /// `PEM_BEGIN` and `PEM_END` lines. Taken for random secrets, either would give another key
+    /// than the file.
     pub fn from_base64(text: &str) -> Option<Self> {
         let bytes = decode_base64(text)?;
         match KeyPair::try_from(&bytes[..]) {
@@ -95,7 +96,8 @@ impl ClusterKey {
         }
     }
 
-    /// Splits a text that consists of random secrets in the alphabet of base64.
+    /// Splits a list of random secrets in the base64 alphabet. Returns `None` if `text` is anything
+    /// else.
     pub fn split_secrets(text: &str) -> Option<Vec<&str>> {
         let words = text.split(|c: char| c == ',' || c.is_whitespace());
         let tokens: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
@@ -126,12 +128,12 @@ impl ClusterKey {
         Ok(Self(Arc::new(authorities)))
     }
 
-    /// The authority that signs.
+    /// Returns the authority that signs node certificates.
     pub(crate) fn signer(&self) -> &CertAuthority {
         &self.0[0]
     }
 
-    /// All authorities whose certificates are trusted.
+    /// Returns the root store with the certificates of all trusted authorities.
     pub(crate) fn root_store(&self) -> Result<RootCertStore, KeyError> {
         let mut store = RootCertStore::empty();
         for authority in &*self.0 {
@@ -167,8 +169,8 @@ impl CertAuthority {
         Self::new(KeyPair::try_from(der).map_err(KeyError::certificate)?)
     }
 
-    /// The certificate is not kept: all in it but the key is the same everywhere, and what makes
-    /// others trust it is the key.
+    /// Creates the authority for `key`. The CA certificate is not stored: all its other fields are
+    /// the same on every node, and trust depends only on the key.
     fn new(key: KeyPair) -> Result<Self, KeyError> {
         let mut params = CertificateParams::new(Vec::new()).map_err(KeyError::certificate)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

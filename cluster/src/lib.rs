@@ -1,33 +1,37 @@
-//! Nodes finding and talking to each other: one cluster key, gossip for who is there, links over
-//! QUIC for everything else.
+//! Cluster membership and transport: one shared key, gossip for membership, and QUIC links for all
+//! other traffic.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `proto` | PURE, time and randomness passed in: interest, members, link life, counters |
-//! | `net` | links between nodes: QUIC with mutual TLS, dialing, frames, bounded queues |
-//! | `gossip` | chitchat's messages, carried over the links |
-//! | `membership` | gossip's view for the core, and what gossip tells of this node |
-//! | [`address`] | hosts and ports in the settings; the address that a node advertises |
-//! | `seeds` | discovery: seed names, and why a node has not joined |
-//! | `departed` | PURE: nodes that are gone, and how few of them are listed, dialed and gossiped |
-//! | [`extension`] | a protocol of the program's own, which links and gossip carry |
-//! | `identity`, `key` | the certificate of a node, and the cluster's key that mints it |
-//! | `status` | what an operator can see |
-//! | [`mix`] | numbers made of others, the same on every node |
-//! | [`beat`] | when tasks look whether there is something to do |
-//! | `sim` | many nodes on one thread, in virtual time, over lossy links, from a seed |
+//! | `proto` | PURE state machine: interest, members, link lifecycle, counters |
+//! | `net` | links between nodes: QUIC with mutual TLS, dialing, framing, bounded queues |
+//! | `gossip` | chitchat transport over the links |
+//! | `membership` | feeds gossip's view to the state machine, and publishes this node's state |
+//! | [`address`] | hosts and ports in the settings; the advertised address |
+//! | `seeds` | discovery, and diagnosis of why a node has not joined |
+//! | `departed` | PURE: limits how many departed nodes are listed, dialed and gossiped |
+//! | [`extension`] | an application-defined protocol carried by links and gossip |
+//! | `identity`, `key` | node certificates, and the cluster key that signs them |
+//! | `status` | cluster status for operators |
+//! | [`hash`] | hash functions that are stable across nodes and versions |
+//! | [`aligned_timer`] | timer ticks shared by polling tasks |
+//! | `sim` | deterministic simulation of many nodes over lossy links |
 //!
-//! *Interest* is which peers have members in a room. A *link* to a peer is a connection that this
-//! node dialed and alone speaks on; the peer answers on its own. The *floor* is the latest join of
-//! this node that every ready peer knows of.
+//! Terms:
 //!
-//! What it promises its neighbours:
+//! - *Interest* is the set of rooms in which a node has members.
+//! - A *link* to a peer is a connection that this node dialed and that only this node sends on. The
+//!   peer sends on a link of its own.
+//! - A *forward* is an application frame sent to the peers that are interested in its rooms.
+//! - The *ack watermark* is this node's latest room join that every ready peer has acknowledged.
 //!
-//! - **Payloads are opaque bytes.** Nothing here knows Socket.IO, sessions or channels.
-//! - **It keeps nothing itself.** This crate and `tidings-storage` do not know each other.
-//! - **One meeting place.** The daemon's switchboard meets it in one module; what a peer sends is
+//! Guarantees:
+//!
+//! - **Payloads are opaque bytes.** This crate knows nothing of Socket.IO, sessions or channels.
+//! - **Nothing is persisted.** This crate and `tidings-storage` are independent of each other.
+//! - **One integration point.** The daemon uses this crate from one module. What a peer sends is
 //!   applied there and never forwarded again.
-//! - **A peer delays nobody.** What cannot be sent waits in bounded queues, one per peer.
+//! - **A slow peer blocks no sender.** Unsent data waits in bounded queues, one per peer.
 
 pub mod address;
 pub mod aligned_timer;
@@ -63,51 +67,51 @@ use net::{Core, GOSSIP_INBOX_CAPACITY};
 use proto::{Lifecycle, RoomKey};
 pub use status::{PeerStatus, Status, Totals};
 
-/// A future that may move between threads.
+/// A boxed `Send` future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What a node must know to be one of several.
+/// Configuration of a cluster node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The cluster's name; nodes of another one are refused.
+    /// The cluster's name. Nodes of other clusters are rejected.
     pub cluster: String,
-    /// This node's name, a host name; no other node may have it.
+    /// This node's name, a host name that must be unique in the cluster.
     pub node: Arc<str>,
-    /// This boot of the node; higher than that of every earlier boot.
+    /// Number of this run of the node; must be higher than that of every earlier run.
     pub generation: u64,
-    /// The program's version, for operators.
+    /// The program's version, shown to operators.
     pub version: String,
-    /// Where it listens, UDP.
+    /// UDP address to listen on.
     pub listen: SocketAddr,
-    /// Where others reach it; port 0 stands for the one that it listens on.
+    /// Address at which peers reach this node. Port 0 stands for the listening port.
     pub advertise: SocketAddr,
-    /// What makes it one of the cluster.
+    /// The key that authenticates cluster members.
     pub key: ClusterKey,
-    /// Some nodes to begin with, as `host` or `host:port`; names are resolved again and again.
+    /// Nodes to contact first, as `host` or `host:port`. Names are re-resolved periodically.
     pub seeds: Vec<String>,
-    /// Number of nodes that the cluster is to have. With fewer, seed names are resolved more often.
+    /// Expected number of nodes. With fewer, seed names are resolved more often.
     pub size: usize,
     /// Whether the node's data shows that it was part of a cluster. Such a node becomes ready even
     /// if no seed answers; a new one only if the settings make it the founder.
     pub has_had_peers: bool,
-    /// How long a room without members is still said to have some.
+    /// Time for which a room stays announced to peers after its last member left.
     pub room_linger: Duration,
-    /// Bytes of forwards that may wait for one peer.
+    /// Maximum bytes of forwards queued for one peer.
     pub queue_bytes: usize,
 }
 
-/// Why a node did not become one of several. Nothing was started.
+/// Error starting the cluster. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The key cannot be used.
+    /// The cluster key is invalid.
     #[error("the cluster key cannot be used: {0}")]
     Key(#[from] KeyError),
     /// The socket could not be bound.
     #[error("cannot listen on {address}: {source}")]
     Bind {
-        /// Where.
+        /// The listen address.
         address: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         source: io::Error,
     },
     /// Gossip did not start.
@@ -115,42 +119,45 @@ pub enum StartError {
     Gossip(String),
 }
 
-/// One boot of another node.
+/// One run (generation) of another node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Peer {
-    /// Its name.
+    /// The peer's node name.
     pub name: Arc<str>,
-    /// Which boot.
+    /// Number of this run of the peer.
     pub generation: u64,
 }
 
-/// Something that the application may want to know. Told in order.
+/// An event for the application. Events are delivered in order.
 #[derive(Clone, Debug)]
 pub enum ClusterEvent {
-    /// A peer is there.
+    /// A peer has joined.
     PeerUp(Peer),
-    /// A peer is gone.
+    /// A peer has left or failed.
     PeerDown(Arc<str>),
-    /// All joins up to this one are known to all ready peers.
+    /// All ready peers have acknowledged this node's room joins up to this sequence number.
     AckWatermark(u64),
-    /// What the others have counted for a key.
+    /// The other nodes' counts for a key have changed.
     RemoteCounts {
-        /// The key, as it was given to [`Cluster::count`].
+        /// The key, as passed to [`Cluster::set_count`].
         key: Bytes,
-        /// For how many milliseconds from now each counts, and how much.
+        /// The counts, as pairs of remaining lifetime in milliseconds and amount.
         parts: Vec<(u32, u32)>,
     },
 }
 
-/// What the cluster asks of the program that it is part of.
+/// Callbacks from the cluster into the application.
 pub trait Application: Send + Sync + 'static {
-    /// Frames that a peer forwarded, in order. The peer's next ones wait until this is done.
+    /// Delivers frames that a peer forwarded, in order. Applies backpressure: the peer's next
+    /// frames wait until the future completes.
     fn deliver<'a>(&'a self, from: &'a Peer, frames: Vec<Bytes>) -> BoxFuture<'a, ()>;
 
-    /// Answers a peer's question. Dropped when the peer does not wait for it any more.
+    /// Handles a peer's request and returns the response. The future is dropped if the peer cancels
+    /// the request.
     fn handle_request<'a>(&'a self, from: &'a Peer, request: Bytes) -> BoxFuture<'a, Bytes>;
 
-    /// Serves a client that a peer carries here. The head is to be answered first.
+    /// Serves a client that a peer tunnels to this node. Must reply to `head` before any client
+    /// data is exchanged.
     fn handle_tunnel<'a>(
         &'a self,
         from: &'a Peer,
@@ -158,20 +165,20 @@ pub trait Application: Send + Sync + 'static {
         tunnel: ClientTunnel,
     ) -> BoxFuture<'a, ()>;
 
-    /// Something changed. Must not wait.
+    /// Called for each cluster event. Must not block.
     fn on_event(&self, event: ClusterEvent);
 }
 
-/// The answers of all peers to one question.
+/// Results of a request sent to several peers.
 #[derive(Clone, Debug, Default)]
 pub struct Responses {
-    /// By the peer's name.
+    /// The responses, ordered by peer name.
     pub responses: Vec<(Arc<str>, Bytes)>,
-    /// Peers that did not answer, with the reason.
+    /// Peers that did not respond, with the reason.
     pub missing: Vec<(Arc<str>, RequestError)>,
 }
 
-/// This node's part of the cluster: a cheap handle.
+/// Handle to this node's cluster membership. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
     core: Arc<Core>,
@@ -179,7 +186,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts to listen, to gossip and to link. The node is `joining` until [`Cluster::ready`].
+    /// Starts listening, gossiping and dialing. The node is `joining` until [`Cluster::ready`]
+    /// returns.
+    ///
     /// Must be called within a tokio runtime.
     pub async fn start(
         mut config: Config,
@@ -212,18 +221,18 @@ impl Cluster {
         Ok(Self { core, gossip })
     }
 
-    /// Where others reach this node.
+    /// Returns the address at which peers reach this node.
     pub fn address(&self) -> SocketAddr {
         self.core.config.advertise
     }
 
-    /// This node's name.
+    /// Returns this node's name.
     pub fn node(&self) -> &Arc<str> {
         &self.core.config.node
     }
 
-    /// Waits until the node knows where the others' listeners are, and they know of its own. A new
-    /// node with seeds waits until it has met another, unless the settings make it the founder.
+    /// Waits until this node has exchanged room interest with its peers. A new node with seeds
+    /// waits until it has met another node, unless the settings make it the founder.
     pub async fn ready(&self) {
         let mut local_state = self.core.local_state.subscribe();
         let _ = local_state
@@ -231,58 +240,61 @@ impl Cluster {
             .await;
     }
 
-    /// Why the node has not joined yet, one sentence for each seed. Empty for the first seconds.
+    /// Returns why the node has not joined yet, one sentence for each seed. Empty for the first
+    /// seconds.
     pub fn join_problems(&self) -> Arc<Vec<String>> {
         self.core.join_problems.borrow().clone()
     }
 
-    /// Whether a live peer lacks a link to or from this node.
+    /// Returns whether any live peer lacks a link to or from this node.
     pub fn has_unlinked_peer(&self) -> bool {
         let peers = self.core.node().peers();
         let mut alive = peers.iter().filter(|peer| peer.alive);
         alive.any(|peer| !peer.has_outbound_link || !peer.has_inbound_link)
     }
 
-    /// How far this node's life in the cluster has come.
+    /// Returns this node's lifecycle state.
     pub fn lifecycle(&self) -> Lifecycle {
         self.core.local_state.borrow().lifecycle
     }
 
-    /// This node has a member in a room that had none. Returns the number of the join: the peers
-    /// know of it once [`Cluster::floor`] has reached it. Never waits.
+    /// Announces that a room has its first member on this node. Never blocks.
+    ///
+    /// Returns the join's sequence number. All peers know of the join once
+    /// [`Cluster::ack_watermark`] has reached it.
     pub fn join(&self, room: RoomKey) -> u64 {
         self.core.update(|node, now| node.join(room, now))
     }
 
-    /// This node has no member in a room any more. Never waits.
+    /// Announces that a room has lost its last member on this node. Never blocks.
     pub fn leave(&self, room: RoomKey) {
         self.core.update(|node, now| node.leave(room, now));
     }
 
-    /// The latest join that all ready peers know of.
+    /// Returns the sequence number of the latest join that all ready peers have acknowledged.
     pub fn ack_watermark(&self) -> u64 {
         self.core.node().ack_watermark()
     }
 
-    /// The latest join of this node.
+    /// Returns the sequence number of this node's latest interest change.
     pub fn interest_seq(&self) -> u64 {
         self.core.node().seq()
     }
 
-    /// The peers that have members in any of the rooms, or may have: one bit each.
+    /// Returns a bit mask of the peers that have, or may have, members in any of `rooms`.
     pub fn interested_peers(&self, rooms: &[RoomKey]) -> u64 {
         self.core.node().route(rooms)
     }
 
-    /// Sends a frame to the peers of a mask: queued for each, in order, and dropped for one that
-    /// does not keep up. Never waits.
+    /// Queues a frame for each peer in the mask `peers`, in order. Never blocks: frames for a peer
+    /// that does not keep up are dropped.
     pub fn forward(&self, peers: u64, frame: &[u8]) {
         if peers != 0 {
             self.core.forward(peers, &net::length_prefixed(frame));
         }
     }
 
-    /// Asks one peer.
+    /// Sends a request to one peer and waits up to `timeout` for the response.
     pub async fn request(
         &self,
         peer: &str,
@@ -298,7 +310,7 @@ impl Cluster {
             .unwrap_or(Err(RequestError::Timeout))
     }
 
-    /// Asks several peers at once. One that dies meanwhile is not waited for.
+    /// Sends a request to several peers concurrently. A peer that dies meanwhile is not waited for.
     pub async fn request_all(
         &self,
         peers: &[Arc<str>],
@@ -326,8 +338,10 @@ impl Cluster {
         responses
     }
 
-    /// Carries a client's request to the peer that holds its connection. Waits as long as the client
-    /// does: when this is dropped, the peer drops its answer; when the link is lost, it ends.
+    /// Proxies a client's request to the peer that holds its connection.
+    ///
+    /// There is no timeout: dropping the future cancels the request at the peer, and losing the
+    /// link fails it.
     pub async fn proxy_request(&self, peer: &str, request: Bytes) -> Result<Bytes, RequestError> {
         let link = self
             .core
@@ -336,8 +350,8 @@ impl Cluster {
         link.proxy_request(request).await
     }
 
-    /// Opens a stream on which a client is carried to the peer that holds its connection. The peer
-    /// answers before anything is carried: [`Carried::heard`].
+    /// Opens a tunnel for a client to the peer that holds its connection. The peer replies before
+    /// any client data is exchanged; see [`ClientTunnel::recv_head`].
     pub async fn open_tunnel(&self, peer: &str, head: &[u8]) -> Result<ClientTunnel, RequestError> {
         let link = self
             .core
@@ -346,15 +360,14 @@ impl Cluster {
         link.open_tunnel(head).await
     }
 
-    /// This node's count for a key changed: for how many milliseconds each part counts, and how
-    /// much.
+    /// Sets this node's count for a key. Each part is a lifetime in milliseconds and an amount.
     pub fn set_count(&self, key: Bytes, parts: Vec<(u32, u32)>) {
         self.core
             .update(|node, now| node.set_count(key, &parts, now));
         self.core.request_tick();
     }
 
-    /// Tells the others how many clients this node has.
+    /// Publishes this node's number of clients.
     pub fn set_load(&self, load: usize) {
         self.core.local_state.send_if_modified(|local_state| {
             let changed = local_state.load != load;
@@ -363,35 +376,35 @@ impl Cluster {
         });
     }
 
-    /// The names of the live peers.
+    /// Returns the names of the live peers.
     pub fn peers(&self) -> Vec<Arc<str>> {
         let peers = self.core.node().peers();
         let alive = peers.into_iter().filter(|peer| peer.alive);
         alive.map(|peer| peer.name).collect()
     }
 
-    /// The bit of a peer in a mask; 0 if it is not there.
+    /// Returns the mask with only this peer's bit set, or 0 if the peer is not linked.
     pub fn mask_of(&self, peer: &str) -> u64 {
         self.core.slot_of(peer).map_or(0, |slot| 1 << slot)
     }
 
-    /// The names of the peers of a mask.
+    /// Returns the names of the peers in `mask`.
     pub fn peer_names(&self, mask: u64) -> Vec<Arc<str>> {
         self.core.peer_names(mask)
     }
 
-    /// What can be known of the cluster from here.
+    /// Returns the cluster's status as seen from this node.
     pub async fn status(&self) -> Status {
         status::collect(&self.core, &self.gossip).await
     }
 
-    /// The node is about to go: it takes no new clients.
+    /// Announces that this node is draining and accepts no new clients.
     pub fn drain(&self) {
         self.core.update(|node, now| node.drain(now));
     }
 
-    /// Leaves: the peers are told, and the links are closed once what waits on them has had a
-    /// moment to go out.
+    /// Leaves the cluster: notifies the peers, briefly waits for queued frames to be sent, and
+    /// closes the links.
     pub async fn stop(&self) {
         const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
         const CLOSE_LINGER: Duration = Duration::from_millis(250);
@@ -412,18 +425,18 @@ impl Cluster {
         self.core.tasks.close();
         self.core.endpoint.close(0_u32.into(), b"leaves");
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.core.tasks.wait()).await;
-        // A dial under way would hold it for as long as a dial may take.
+        // Without a timeout, a pending dial would delay the shutdown until it fails.
         let _ = tokio::time::timeout(CLOSE_LINGER, self.core.endpoint.wait_idle()).await;
     }
 }
 
-/// Looks for other nodes until the cluster stops.
+/// Runs seed discovery until the cluster stops.
 async fn run_discovery(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
     let discovery = seeds::run(&core, &gossip);
     core.stop.run_until_cancelled(discovery).await;
 }
 
-/// Replaces the node's certificate long before it ends.
+/// Renews the node's certificate well before it expires.
 async fn renew_certificate_periodically(core: Arc<Core>) {
     loop {
         tokio::select! {

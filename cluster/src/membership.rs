@@ -1,4 +1,5 @@
-//! What gossip says of the others, for the core; and what it tells of this node.
+//! Connects gossip to the state machine: reports gossip's view of the other nodes, and publishes
+//! this node's state.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -18,37 +19,39 @@ use crate::{
     proto::{GossipMember, InterestSummary, Lifecycle},
 };
 
-/// How long a node may be silent, about. chitchat goes by the mean of the pauses between a node's signs of life. In a
-/// larger cluster these are so short that a moment's silence would be a death. So it is to remember one of them only,
-/// beside five of this length that it takes for granted: a node is dead after 1.3 to 1.4 s, and others notice within
-/// another [`INTERVAL`].
+/// Expected heartbeat interval for the failure detector.
+///
+/// chitchat uses the mean interval between a node's heartbeats. In a larger cluster that mean is so
+/// short that a brief pause would count as a failure. The detector therefore keeps a single sample,
+/// besides the five of this length that it assumes. A node is declared dead after 1.3 to 1.4 s, and
+/// others notice within another [`GOSSIP_INTERVAL`].
 const FAILURE_DETECTOR_INTERVAL: Duration = Duration::from_millis(1600);
-/// How often gossip's view is looked at if it does not say that it changed.
+/// Interval at which gossip's view is polled when it signals no change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the dead are remembered.
+/// Time for which dead nodes are remembered.
 const DEAD_NODE_GRACE_PERIOD: Duration = Duration::from_secs(600);
 
 const STATE_KEY: &str = "state";
-/// The state of a node that has left.
+/// Value of `STATE_KEY` for a node that has left.
 const STATE_LEFT: &str = "left";
 const VERSION_KEY: &str = "version";
 const INTEREST_KEY: &str = "interest";
 const LOAD_KEY: &str = "load";
-/// What the cluster itself says. All other names are the extension's.
+/// Gossip keys that the cluster uses itself. All other keys belong to the extension.
 const RESERVED_KEYS: [&str; 4] = [STATE_KEY, VERSION_KEY, INTEREST_KEY, LOAD_KEY];
 
-/// What gossip tells of a peer beyond what the core needs.
+/// Gossiped details of a peer that the state machine does not need.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerMetadata {
     pub(crate) version: String,
     pub(crate) load: usize,
-    /// It said goodbye.
+    /// Whether the peer announced its shutdown.
     pub(crate) has_left: bool,
-    /// An operator has said that it will not come back.
+    /// Whether an operator has removed the peer permanently.
     pub(crate) is_forgotten: bool,
 }
 
-/// Starts to gossip.
+/// Starts chitchat.
 pub(crate) async fn start(
     core: &Arc<Core>,
     links: GossipTransport,
@@ -79,8 +82,8 @@ pub(crate) async fn start(
         .map_err(|error| StartError::Gossip(error.to_string()))
 }
 
-/// Looks at gossip's view and tells it of changes, until the cluster stops. That a node is ready, drains
-/// or has left goes round at once.
+/// Keeps gossip and the state machine in sync until the cluster stops. Lifecycle changes of this
+/// node (ready, draining, left) are gossiped immediately.
 pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
     let mut poll = aligned_timer::aligned_interval(POLL_INTERVAL);
     let state_changed = Arc::new(Notify::new());
@@ -95,7 +98,7 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
     own.mark_changed();
     let (mut last, mut published, mut last_versions) = (Vec::new(), None, Vec::new());
     loop {
-        // All are cancel-safe: what is not noticed now is noticed at the next turn.
+        // All branches are cancel-safe: a missed change is noticed in the next iteration.
         let changed = tokio::select! {
             _ = poll.tick() => true,
             () = state_changed.notified() => true,
@@ -119,7 +122,7 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
                     let peers = chitchat.live_nodes().filter(|id| has_changed && *id != own);
                     peers.map(|id| id.gossip_advertise_addr).collect::<Vec<_>>()
                 });
-                // If gossip has ended, the next turn says so.
+                // If gossip has ended, the next iteration logs it.
                 peers.await.into_iter().for_each(|it| drop(gossip.gossip(it)));
                 false
             }
@@ -158,7 +161,7 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
     }
 }
 
-/// Everybody else whom gossip knows.
+/// Returns all other nodes that gossip knows.
 fn other_members(chitchat: &Chitchat) -> Vec<GossipMember> {
     let live: HashSet<ChitchatId> = chitchat.live_nodes().cloned().collect();
     let own = chitchat.self_chitchat_id();
@@ -168,7 +171,7 @@ fn other_members(chitchat: &Chitchat) -> Vec<GossipMember> {
         .collect()
 }
 
-/// Brings the list of departed nodes up to date.
+/// Updates the list of departed nodes.
 fn record_departures(core: &Core, chitchat: &Chitchat, members: &[GossipMember]) {
     let incarnations = members.iter().map(|it| {
         let id = ChitchatId::new(&*it.name, it.generation, it.address);
@@ -186,7 +189,7 @@ fn record_departures(core: &Core, chitchat: &Chitchat, members: &[GossipMember])
     core.departed().update(&incarnations, size, now_ms);
 }
 
-/// What gossip has of the peers, by name and start.
+/// Returns the name, generation and metadata of every node that gossip knows.
 pub(crate) async fn peer_metadata(gossip: &ChitchatHandle) -> Vec<(Arc<str>, u64, PeerMetadata)> {
     let to_metadata = |id: &ChitchatId, state: &NodeState, forgotten: &HashSet<String>| {
         let peer_metadata = PeerMetadata {
@@ -216,8 +219,8 @@ pub(crate) async fn peer_metadata(gossip: &ChitchatHandle) -> Vec<(Arc<str>, u64
     states.await
 }
 
-/// Who is alive, and how new what gossip has of each is: while this stays the same, so does all that
-/// [`others`] would give.
+/// Returns the live peers with the version of their gossip state. While this is unchanged, so is
+/// the result of [`extension_gossip`].
 async fn gossip_versions(
     core: &Core,
     gossip: &ChitchatHandle,
@@ -228,7 +231,7 @@ async fn gossip_versions(
     .await
 }
 
-/// What gossip has for the extension of all that the core takes for peers.
+/// Returns the extension entries of all live peers.
 async fn extension_gossip(core: &Core, gossip: &ChitchatHandle) -> Vec<PeerGossip> {
     map_live_peers(core, gossip, |(name, _), lifecycle, state| {
         let entries = state
@@ -244,7 +247,7 @@ async fn extension_gossip(core: &Core, gossip: &ChitchatHandle) -> Vec<PeerGossi
     .await
 }
 
-/// Looks at all that the core takes for peers, by their names.
+/// Applies `map` to the gossip state of each live peer, in name order.
 async fn map_live_peers<T>(
     core: &Core,
     gossip: &ChitchatHandle,
@@ -271,7 +274,7 @@ fn publish_local_state(
     own: &LocalState,
     published: &mut Option<Arc<GossipEntries>>,
 ) {
-    // Setting a key to what it has changes nothing.
+    // Setting a key to its current value is a no-op.
     let state_name = if own.has_left {
         STATE_LEFT
     } else {

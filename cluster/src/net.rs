@@ -1,23 +1,23 @@
-//! Where the decisions of [`crate::proto`] are carried out: links over QUIC, dialed, answered, fed.
+//! The I/O layer: executes the actions of [`crate::proto`] on QUIC links.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `datagrams` | the UDP socket |
-//! | `alarm` | the timers of connections |
-//! | `endpoint` | how connections on it behave |
-//! | `hello` | the first exchange on a connection: who is there |
-//! | `dial` | one attempt to reach an address |
-//! | `probe` | whether a node can be reached, for who looks after one |
-//! | `outbound` | a link to a peer: control, forwards, gossip, questions |
-//! | `extension` | what nodes say in a protocol of the program's own |
-//! | `inbound` | a link from a peer, read only |
-//! | `lane` | what waits for one peer, bounded in bytes |
-//! | `carried`, `flow` | a client's bytes, and how many of them may be on their way |
-//! | `relay`, `tunnel` | packets that go through a third node: on the links, and at the socket |
-//! | `driver` | carries out what the core decides, in order |
+//! | `udp_socket` | the UDP socket |
+//! | `quic_timer` | connection timers |
+//! | `endpoint` | QUIC endpoint and transport settings |
+//! | `hello` | the handshake that identifies both ends of a link |
+//! | `dial` | one connection attempt |
+//! | `probe` | reachability check for diagnostics |
+//! | `outbound` | a link to a peer: control frames, forwards, gossip, requests |
+//! | `extension` | the stream of the application-defined protocol |
+//! | `inbound` | a link from a peer |
+//! | `send_queue` | per-peer queue, bounded in bytes |
+//! | `client_tunnel`, `flow` | proxied client streams and their flow control |
+//! | `relay`, `tunnel` | relaying through a third node: on the links, and at the socket |
+//! | `driver` | executes the state machine's actions in order |
 //!
-//! **Invariant:** the core's lock is held for decisions only, never across an await, and what it
-//! decides is carried out by one task, in order.
+//! **Invariant:** the state machine's lock is never held across an await, and one task executes its
+//! actions, in order.
 
 mod client_tunnel;
 mod dial;
@@ -72,17 +72,17 @@ use relay::Relay;
 pub(crate) use relay::select_paths;
 pub use stream::length_prefixed;
 
-/// Gossip messages that wait to be read; further ones are dropped, as on a network.
+/// Maximum number of unread gossip messages. Further ones are dropped, as a network would.
 pub(crate) const GOSSIP_INBOX_CAPACITY: usize = 256;
 
-/// What a link is to the edge.
+/// An open link in either direction.
 #[derive(Clone)]
 pub(crate) enum Link {
     Outbound(Arc<OutboundLink>),
     Inbound(quinn::Connection),
 }
 
-/// All that the tasks of one node's cluster share.
+/// State shared by all cluster tasks of one node.
 pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) application: Arc<dyn Application>,
@@ -90,78 +90,77 @@ pub(crate) struct Core {
     pub(crate) endpoint: quinn::Endpoint,
     /// The paths to peers, direct or through a third node.
     pub(crate) relay: Relay,
-    /// The decisions.
+    /// The pure state machine.
     node: Mutex<Node>,
-    /// Notified when the core has decided something.
+    /// Notified when the state machine has actions to execute.
     actions_ready: Notify,
     started: Instant,
     links: RwLock<LinkTable>,
     next_link_id: AtomicU64,
-    /// What gossip tells of this node.
+    /// This node's state, as published through gossip.
     pub(crate) local_state: watch::Sender<LocalState>,
-    /// When there was last something new for gossip to spread.
+    /// Time at which gossip last had a change to spread.
     gossip_updated_at_ms: AtomicU64,
-    /// Gossip that came in, for chitchat.
+    /// Passes incoming gossip messages to chitchat.
     pub(crate) gossip_in: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     /// Tasks that end with the cluster.
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
     pub(crate) metrics: ClusterMetrics,
-    /// The program's own protocol, while there is one.
+    /// The attached extension, if any.
     pub(crate) extension: watch::Sender<Option<Arc<AttachedExtension>>>,
-    /// What gossip has for it.
+    /// Extension entries gossiped by the live peers.
     pub(crate) peer_gossip: watch::Sender<Arc<Vec<PeerGossip>>>,
     /// Notified when an outbound link is up.
     pub(crate) linked: Notify,
     /// Notified when a peer is gone.
     pub(crate) peer_lost: Notify,
-    /// Why the node has not joined yet.
+    /// Reasons why the node has not joined yet.
     pub(crate) join_problems: watch::Sender<Arc<Vec<String>>>,
-    /// Nodes that are gone.
     departed: Mutex<DepartedNodes>,
-    /// What came from each peer since its link came up: frames and bytes of forwards.
+    /// Forwards received from each peer since it came up.
     received: Mutex<HashMap<Arc<str>, ReceivedStats>>,
 }
 
-/// What came from a peer.
+/// Number and total size of the forwards received from one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReceivedStats {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
 }
 
-/// Links by what they are looked up by.
+/// Open links, indexed by id, peer slot and address.
 #[derive(Default)]
 struct LinkTable {
     by_id: HashMap<LinkId, Link>,
-    /// The link that forwards go out on, by the peer's slot.
+    /// Outbound links for forwards, by peer slot.
     by_slot: BTreeMap<u8, Arc<OutboundLink>>,
-    /// The link that gossip goes out on.
+    /// Outbound links for gossip, by address.
     by_address: HashMap<SocketAddr, Arc<OutboundLink>>,
 }
 
 impl LinkTable {
-    /// The links to the peers of a mask.
+    /// Returns the links to the peers in `mask`.
     fn by_mask(&self, mask: u64) -> impl Iterator<Item = &Arc<OutboundLink>> {
         let links = self.by_slot.iter();
         links.filter_map(move |(slot, link)| (mask & (1_u64 << slot) != 0).then_some(link))
     }
 }
 
-/// Counted since the start.
+/// Counters since startup.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterMetrics {
-    /// Forwards given to links.
+    /// Forwards queued on links.
     pub(crate) forwarded: AtomicU64,
     /// Forwards dropped because a peer's queue was full.
     pub(crate) dropped: AtomicU64,
-    /// Forwards that came from peers.
+    /// Forwards received from peers.
     pub(crate) received: AtomicU64,
-    /// Frames of the extension that were dropped as a peer's queue was full.
+    /// Extension frames dropped because a peer's queue was full.
     pub(crate) extension_dropped: AtomicU64,
-    /// Gossip messages dropped, either way.
+    /// Gossip messages dropped, in either direction.
     pub(crate) gossip_dropped: AtomicU64,
-    /// Connections that were refused.
+    /// Inbound connections that were rejected.
     pub(crate) refused: AtomicU64,
 }
 
@@ -210,7 +209,8 @@ impl Core {
         })
     }
 
-    /// Lets the core decide; what follows from it is carried out soon.
+    /// Runs a closure on the state machine with the current time, and wakes the driver if that
+    /// produced actions.
     pub(crate) fn update<T>(&self, apply: impl FnOnce(&mut Node, u64) -> T) -> T {
         let now = self.now_ms();
         let mut node = self.node();
@@ -223,7 +223,7 @@ impl Core {
         result
     }
 
-    /// Counts forwards that came from a peer.
+    /// Counts forwards received from a peer.
     pub(crate) fn record_received(&self, peer: &Arc<str>, frames: &[Bytes]) {
         self.metrics
             .received
@@ -234,12 +234,12 @@ impl Core {
         stats.bytes += frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
     }
 
-    /// What came from a peer.
+    /// Returns the totals of forwards received from a peer.
     pub(crate) fn received_from(&self, peer: &str) -> ReceivedStats {
         self.received().get(peer).copied().unwrap_or_default()
     }
 
-    /// A peer is gone: its count begins anew when it is back.
+    /// Resets a departed peer's totals, so that they restart from zero if it returns.
     pub(crate) fn reset_received(&self, peer: &str) {
         self.received().remove(peer);
     }
@@ -248,39 +248,40 @@ impl Core {
         self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The nodes that are gone. No other lock may be taken while this is held.
+    /// Locks the departed nodes. No other lock may be taken while the guard is held.
     pub(crate) fn departed(&self) -> MutexGuard<'_, DepartedNodes> {
         self.departed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has time passed to the core before long: it has something that waits for it.
+    /// Asks the driver to tick the state machine soon, because it has time-dependent work.
     pub(crate) fn request_tick(&self) {
         self.actions_ready.notify_one();
     }
 
-    /// Looks at the core.
+    /// Locks the state machine.
     pub(crate) fn node(&self) -> MutexGuard<'_, Node> {
-        // What a panic left half done is mended by the next snapshots; better than a dead node.
+        // After a panic, the next snapshots repair any partial update. That is better than a dead
+        // node.
         self.node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Milliseconds since the start.
+    /// Returns the milliseconds since startup.
     pub(crate) fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// When so many of them will have passed.
+    /// Converts milliseconds since startup to an `Instant`.
     pub(crate) fn instant_at(&self, ms: u64) -> tokio::time::Instant {
         (self.started + Duration::from_millis(ms)).into()
     }
 
-    /// Gossip has something new, here or for others.
+    /// Records that the gossip state has changed, locally or at a peer.
     pub(crate) fn mark_gossip_updated(&self) {
         self.gossip_updated_at_ms
             .store(self.now_ms(), Ordering::Relaxed);
     }
 
-    /// When it had last.
+    /// Returns the time at which the gossip state last changed.
     pub(crate) fn gossip_updated_at_ms(&self) -> u64 {
         self.gossip_updated_at_ms.load(Ordering::Relaxed)
     }
@@ -289,7 +290,7 @@ impl Core {
         LinkId(self.next_link_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Who this node is, for the first words on a link.
+    /// Returns the hello that this node sends first on a link.
     pub(crate) fn hello(&self) -> Hello {
         self.node().hello()
     }
@@ -317,43 +318,44 @@ impl Core {
         };
     }
 
-    /// Gossip to this address goes out on that link.
+    /// Routes gossip for `address` over `link`.
     pub(crate) fn set_address(&self, address: SocketAddr, link: Arc<OutboundLink>) {
         self.write_links().by_address.insert(address, link);
     }
 
-    /// Whether gossip to this address has a link to go out on.
+    /// Returns whether there is a link for gossip to `address`.
     pub(crate) fn has_link_to(&self, address: SocketAddr) -> bool {
         self.read_links().by_address.contains_key(&address)
     }
 
-    /// The link to a peer's slot.
+    /// Returns the outbound link to the peer in `slot`.
     pub(crate) fn link_to_slot(&self, slot: u8) -> Option<Arc<OutboundLink>> {
         self.read_links().by_slot.get(&slot).cloned()
     }
 
-    /// The link to a live peer.
+    /// Returns the outbound link to a live peer.
     pub(crate) fn link_to_peer(&self, name: &str) -> Option<Arc<OutboundLink>> {
         let links = self.read_links();
         let mut present = links.by_slot.values();
         present.find(|link| *link.peer.name == *name).cloned()
     }
 
-    /// The slot of a peer to which there is a link.
+    /// Returns the slot of a linked peer.
     pub(crate) fn slot_of(&self, name: &str) -> Option<u8> {
         let links = self.read_links();
         let mut slots = links.by_slot.iter();
         Some(*slots.find(|(_, link)| *link.peer.name == *name)?.0)
     }
 
-    /// The names of the peers of a mask to which there is a link.
+    /// Returns the names of the linked peers in `mask`.
     pub(crate) fn peer_names(&self, mask: u64) -> Vec<Arc<str>> {
         let links = self.read_links();
         let named = links.by_mask(mask).map(|link| link.peer.name.clone());
         named.collect()
     }
 
-    /// Lets the links to peers end once those have everything; returns them.
+    /// Closes the forward queues, so that each link ends once its queue is drained. Returns the
+    /// links.
     pub(crate) fn close_send_queues(&self) -> Vec<Arc<OutboundLink>> {
         let links = self.read_links();
         let links: Vec<_> = links.by_slot.values().cloned().collect();
@@ -363,7 +365,7 @@ impl Core {
         links
     }
 
-    /// Queues a forward for each peer of a mask.
+    /// Queues a forward for each peer in `mask`.
     pub(crate) fn forward(&self, mask: u64, frame: &Bytes) {
         let links = self.read_links();
         for link in links.by_mask(mask) {
@@ -374,7 +376,7 @@ impl Core {
         }
     }
 
-    /// Queues a frame of the extension for a peer, if it is there.
+    /// Queues an extension frame for a peer, if it is linked.
     pub(crate) fn send_extension(&self, name: &str, frame: Bytes) {
         if let Some(link) = self.link_to_peer(name) {
             let dropped = link.extension_queue.push(frame);
@@ -384,7 +386,7 @@ impl Core {
         }
     }
 
-    /// Sends a gossip message, or drops it and says so; never waits.
+    /// Queues a gossip message without blocking. Returns `false` if it was dropped.
     pub(crate) fn send_gossip(&self, to: SocketAddr, message: Bytes) -> bool {
         let link = self.read_links().by_address.get(&to).cloned();
         let Some(link) = link else {
@@ -407,7 +409,7 @@ impl Core {
     }
 }
 
-/// A random number, for jitter.
+/// Returns a random number for jitter.
 pub(crate) fn random() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(0)

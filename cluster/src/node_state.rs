@@ -1,4 +1,4 @@
-//! PURE: what each node tells of itself by gossip.
+//! PURE: the state that each node publishes about itself through gossip.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use crate::{
     proto::{InterestSummary, Lifecycle},
 };
 
-/// What gossip tells of this node.
+/// This node's state, as published through gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalState {
     pub(crate) lifecycle: Lifecycle,
-    /// It is about to stop: nobody need wait for its silence.
+    /// Set when the node is about to stop, so that peers need not wait for the failure detector.
     pub(crate) has_left: bool,
     pub(crate) interest: Option<InterestSummary>,
-    /// Connections of clients.
+    /// Number of client connections.
     pub(crate) load: usize,
-    /// What it says for its extension, if it has one.
+    /// Entries published on behalf of the extension, if there is one.
     pub(crate) entries: Option<Arc<GossipEntries>>,
 }

@@ -1,56 +1,59 @@
-//! PURE: what a node of a cluster decides.
+//! PURE: the state machine of a cluster node.
 //!
-//! No clock, no randomness, no sockets: time comes as `now_ms`, this node's own monotonic
-//! milliseconds, and random numbers as arguments. The edge calls `Node` with what happened, then
-//! takes `Node::actions` and does them. It calls `Node::tick` when it is due, at the latest
-//! every 100 ms. The simulation (`sim`) runs many nodes against each other from a seed.
+//! There is no clock, randomness or I/O here. Time is passed in as `now_ms`, this node's monotonic
+//! milliseconds, and random numbers as arguments. The I/O layer (`net`) reports events to `Node`,
+//! then takes `Node::actions` and executes them. It calls `Node::tick` when due, at least every
+//! 100 ms. The simulation (`sim`) runs many nodes against each other from a seed.
 //!
-//! | module | what it decides |
+//! | module | responsibility |
 //! |---|---|
-//! | `room` | a room's name as a number, the same on every node |
-//! | `interest` | which rooms this node wants (`own`), what each link is to be told of it (`feed`), which rooms a peer wants (`view`) |
-//! | `members` | from gossip: who is a peer, in which slot |
-//! | `dial` | whom to dial, and when again |
-//! | `hello` | whom to let in |
-//! | `counters` | sums over all nodes: a key's owner adds up what the others report |
-//! | `wire` | frames of the control lane as bytes |
-//! | `node` | all of it together |
-//! | `paths` | beside `node`: whether a peer is reached directly or through a relay |
-//! | `path_probe`, `relay_frame` | probes of a direct path, and frames of the relay stream, as bytes |
+//! | `room` | stable 64-bit keys for room names |
+//! | `interest` | this node's rooms (`local`), their replication (`feed`), a peer's rooms (`view`) |
+//! | `members` | derives the peers and their slots from gossip |
+//! | `dial` | which addresses to dial, with backoff |
+//! | `hello` | node identity, and reasons to reject a link |
+//! | `counters` | cluster-wide sums: each key's owner adds up the other nodes' reports |
+//! | `wire` | encoding of control frames |
+//! | `node` | combines all of the above |
+//! | `paths` | separate from `node`: failover between the direct path and relays |
+//! | `path_probe`, `relay_frame` | encoding of path probes and relayed frames |
 //!
-//! # What the edge owes
+//! # Contract with the I/O layer
 //!
-//! - Actions are done in order; a link can be found by its id before `link_out_up` or `hello_in`
-//!   names it, or the action that follows from that finds nothing.
-//! - Every dial is answered once. Frames of a link are handed over in order, and none after its end.
-//! - `Node::floor` is read with the node at hand, after the join: what was told of it earlier may
-//!   be from a time when there was no peer, and everything was covered.
-//! - Gossip is handed over whole, each time it has changed. Generations rise with each start.
-//! - After a restart, what is still counted is said again.
+//! - Actions are executed in order. A link is registered under its id before `on_outbound_up` or
+//!   `on_inbound_hello` names it; otherwise the resulting action would not find it.
+//! - Every dial gets exactly one result. A link's frames are passed in order, and none after it has
+//!   closed.
+//! - `Node::ack_watermark` is read from the node after the join. A value reported earlier may date
+//!   from a time without peers, when it covered everything.
+//! - Gossip's complete view is passed in whenever it changes. Generations increase with each restart.
+//! - After a restart, counts that are still live are set again.
 //!
 //! # Links
 //!
-//! Each node dials every other and sends only on its own *outbound* link; *inbound* links are only
-//! read. So an acknowledgement of what came in travels on the outbound link to the same peer.
+//! Each node dials every other node and sends only on its own *outbound* link; *inbound* links are
+//! only read. An acknowledgement therefore travels on the outbound link to the same peer.
 //!
 //! # Interest
 //!
-//! Every change of the rooms that a node wants has a number, its *seq*. On a new link the peer gets
-//! a snapshot as of one seq, then the changes after it. Frames are pulled (`Node::next_frame`)
-//! when the link can write, so changes coalesce by themselves. A peer's view is exact, or it is
-//! *open*: then everything is forwarded to that peer. It is open until a snapshot is complete on
-//! the present inbound link, and again when that link is lost, when a change is missing, when the
-//! digest that the peer gossips differs, or when the stream is stuck.
+//! Every change to a node's set of rooms has a sequence number, its *seq*. On a new link the peer
+//! gets a snapshot as of one seq, then the changes after it. Frames are pulled (`Node::next_frame`)
+//! when the link is writable, so changes coalesce naturally.
 //!
-//! **Invariant.** Let a room's join at node A have a number not above A's floor. Let
-//! B be ready, A and B each take the other for alive, and B's inbound link from A, if it has one, be
-//! A's present outbound link. Then B forwards to A what is emitted to the room.
+//! A node's view of a peer's rooms is either *synced* (exact) or *unsynced*, in which case everything
+//! is forwarded to that peer. It is unsynced until a snapshot is complete on the current inbound link,
+//! and again when that link is lost, a change is missing, the peer's gossiped digest differs, or the
+//! stream stalls.
 //!
-//! So all alive peers hold the floor, except one that is joining and that no link of ours has ever
-//! reached: its view can only be open. One that is joining and linked does hold it, and so does a
-//! node that a link has reached before gossip has said that it is alive: it may have a snapshot and
-//! be ready before we hear of it. The floor never falls: a peer that comes back or comes new has an
-//! open view until it has a snapshot that is newer than all floors before.
+//! **Invariant.** Suppose that a room's join at node A has a seq not above A's ack watermark, that B
+//! is ready, that A and B consider each other alive, and that B's inbound link from A, if any, is A's
+//! current outbound link. Then B forwards to A everything emitted to that room.
+//!
+//! The watermark therefore waits for all live peers, except for a joining peer that no link of ours
+//! has ever reached, whose view can only be unsynced. It does wait for a joining peer that is linked,
+//! and for a node that a link has reached before gossip declared it alive: that node may have a
+//! snapshot and be ready before we learn of it. The watermark never decreases: a new or returning peer
+//! has an unsynced view until it has a snapshot newer than all earlier watermarks.
 
 mod action;
 mod counters;

@@ -1,4 +1,5 @@
-//! Discovery: resolves the seeds, contacts those that are no peers, and reports why none answers.
+//! Discovery: resolves the seeds, contacts those that are not peers yet, and reports why none
+//! responds.
 //!
 //! chitchat is given no seeds, as it resolves names only once a minute.
 
@@ -16,21 +17,22 @@ use crate::{
     proto::Lifecycle,
 };
 
-/// Delay before the second lookup, and after a peer was lost. It doubles with each lookup.
+/// Initial backoff between lookups, also used after a peer was lost. It doubles with each lookup.
 const MIN_LOOKUP_DELAY: Duration = Duration::from_millis(250);
-/// Maximum delay while there are fewer nodes than `cluster.size`.
+/// Maximum backoff while there are fewer nodes than `cluster.size`.
 const MAX_LOOKUP_DELAY_INCOMPLETE: Duration = Duration::from_secs(2);
-/// Maximum delay otherwise: a complete group may still be one half of a split cluster.
+/// Maximum backoff otherwise: a complete group may still be one half of a split cluster.
 const MAX_LOOKUP_DELAY: Duration = Duration::from_secs(10);
 
-/// Time that a node may be joining before the causes are looked for.
+/// Time that a node may be joining before the cause is diagnosed.
 const FIRST_DIAGNOSIS_DELAY: Duration = Duration::from_secs(2);
-/// Interval at which they are looked for again.
+/// Interval between further diagnoses.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for which a seed that answers is no problem: the join is probably under way.
+/// Time for which a responding seed is not reported as a problem, as the join is probably in
+/// progress.
 const JOIN_GRACE_PERIOD_MS: u64 = 6000;
 
-/// Runs until it is dropped.
+/// Runs discovery until the future is dropped.
 pub(crate) async fn run(core: &Core, gossip: &ChitchatHandle) {
     let resolved = watch::Sender::new(BTreeSet::new());
     tokio::join!(
@@ -80,8 +82,10 @@ fn is_literal(seed: &str) -> bool {
     HostPort::parse_seed(seed).is_some_and(|seed| seed.ip().is_some())
 }
 
-/// Whether the settings allow a new node to begin a cluster by itself. A name counts only in a
-/// cluster of one, as other replicas may not be listed yet, and only if it lists no other node.
+/// Returns whether the settings allow a new node to found a cluster by itself.
+///
+/// A seed name qualifies only in a cluster of size one, as other replicas may not be in DNS yet,
+/// and only if it resolves to no other node.
 fn is_founder(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
     let is_own = |address: &SocketAddr| is_own(config, *address);
     let are_literal = config.seeds.iter().all(|seed| is_literal(seed));
@@ -93,7 +97,7 @@ fn is_founder(config: &Config, seeds: &BTreeSet<SocketAddr>) -> bool {
     }
 }
 
-/// Whether a seed's address leads to this node.
+/// Returns whether a seed's address leads to this node.
 fn is_own(config: &Config, address: SocketAddr) -> bool {
     // The route to a local address has that address as its source.
     let is_local = || {
@@ -106,7 +110,7 @@ fn is_own(config: &Config, address: SocketAddr) -> bool {
         || (listen.ip().is_unspecified() && listen.port() == address.port() && is_local())
 }
 
-/// Gossips with the seeds and recently departed nodes that are no peers, so that groups merge.
+/// Gossips with seeds and recently departed nodes that are not peers, so that partitions merge.
 async fn contact(
     core: &Core,
     gossip: &ChitchatHandle,
@@ -128,7 +132,7 @@ async fn contact(
         }
         for address in targets {
             match core.has_link_to(address) {
-                // It fails only once gossip has ended, which `membership` logs.
+                // This fails only once gossip has ended, which `membership` logs.
                 true => drop(gossip.gossip(address)),
                 false => core.update(|node, now| node.request_dial(address, now)),
             }
@@ -136,7 +140,7 @@ async fn contact(
     }
 }
 
-/// Logs and publishes why the node has not joined, for as long as it has not.
+/// Logs and publishes why the node has not joined, until it has.
 async fn report_join_problems(core: &Core) {
     let diagnose_repeatedly = async {
         sleep(FIRST_DIAGNOSIS_DELAY).await;

@@ -1,24 +1,23 @@
-//! The decisions of a whole cluster, run by the thousand from seeds.
+//! Deterministic simulation of whole clusters, run for thousands of seeds.
 //!
-//! A world is a few hosts on one thread and in virtual time. Processes on them start, are killed,
-//! stopped and continued, drained and started again; clocks are set back; ways between hosts are cut,
-//! in one direction or both; links are lost with frames under way, and each end notices when it
-//! does; gossip travels on the links, so that who is alive is late and sometimes wrong. Meanwhile
-//! rooms are joined and left, and keys are counted. A dropping world loses single frames on links
-//! that stay up, and a corrupting one changes rooms in frames: no edge does, but then a check must
-//! notice.
+//! A *world* is a few hosts on one thread, in virtual time. Processes start, are killed, paused,
+//! resumed, drained and restarted. Clocks jump back. Routes between hosts are cut in one or both
+//! directions. Links break with frames in flight, and each end notices on its own. Gossip travels over
+//! the links, so liveness information is late and sometimes wrong. Meanwhile rooms are joined and
+//! left, and counters change. Some worlds also drop or corrupt single frames on healthy links; the
+//! real transport never does, but the protocol's checks must detect it.
 //!
 //! Checked after every step:
 //!
-//! - the invariant of [`proto`](crate::proto): what a peer that is ready, linked and mutually alive
-//!   accepts for a room whose join the floor covers is forwarded;
-//! - a join that the floor covered once stays covered;
-//! - what the edge is told agrees: slots, links, masks.
+//! - the invariant of [`proto`](crate::proto): a ready, linked and mutually alive peer forwards every
+//!   room whose join the ack watermark covers;
+//! - a join that the watermark has covered stays covered;
+//! - the slots, links and masks reported to the I/O layer are consistent.
 //!
-//! Checked after quiet: all are ready and linked both ways, every view of a peer's rooms is exact,
-//! all joins are acknowledged, and each node that counts a key knows the sum of the others.
+//! Checked after the faults stop: all nodes are ready and linked both ways, every view of a peer's
+//! rooms is exact, all joins are acknowledged, and each node that counts a key knows the others' sum.
 //!
-//! `TIDINGS_SIM_SEEDS` sets how many seeds are run, `TIDINGS_SIM_FIRST` the first of them.
+//! `TIDINGS_SIM_SEEDS` sets the number of seeds, and `TIDINGS_SIM_FIRST` the first seed.
 
 mod benchmarks;
 mod mutants;
@@ -29,7 +28,7 @@ use tidings_bounds::sim::{SimRng, run_seeds, seeds};
 use crate::proto::Rules;
 use world::{FaultMode, Seen, World};
 
-/// Runs one world to its end.
+/// Runs the world of one seed to completion.
 fn run(seed: u64, rules: Rules) -> Result<Seen, String> {
     let kind = FaultMode::ALL[(seed % 4) as usize];
     let mut world = World::new(SimRng::new(seed), kind, rules);

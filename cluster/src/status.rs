@@ -1,4 +1,4 @@
-//! What an operator can see of the cluster from one node.
+//! Cluster status for operators, as seen from one node.
 
 use std::{
     net::SocketAddr,
@@ -15,87 +15,87 @@ use crate::{membership, net::Core, proto::Lifecycle};
 pub struct Status {
     /// The cluster's name.
     pub cluster: String,
-    /// The node that looks.
+    /// Name of the reporting node.
     pub node: Arc<str>,
-    /// Which boot of it.
+    /// Number of this run of the node.
     pub generation: u64,
-    /// Where others reach it.
+    /// The node's advertised address.
     pub address: SocketAddr,
-    /// How far its life in the cluster has come.
+    /// The node's lifecycle state.
     pub lifecycle: Lifecycle,
-    /// Rooms that it has members in, as the others are told.
+    /// Number of rooms that the node announces to its peers.
     pub rooms: usize,
-    /// Its latest join.
+    /// Sequence number of the node's latest interest change.
     pub seq: u64,
-    /// Its latest join that all ready peers know of.
+    /// Sequence number of the latest join that all ready peers have acknowledged.
     pub ack_watermark: u64,
-    /// The others, by name; of those that are gone, only the latest.
+    /// The other nodes, ordered by name. Departed nodes are listed only if recent.
     pub peers: Vec<PeerStatus>,
-    /// Figures since the start.
+    /// Counters since startup.
     pub totals: Totals,
 }
 
-/// A peer.
+/// Status of one peer.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
-    /// Its name.
+    /// The peer's node name.
     pub name: Arc<str>,
-    /// Which boot.
+    /// Number of this run of the peer.
     pub generation: u64,
-    /// Where it is reached.
+    /// The peer's advertised address.
     pub address: SocketAddr,
-    /// Its program's version.
+    /// The peer's program version.
     pub version: String,
-    /// How far its life in the cluster has come.
+    /// The peer's lifecycle state.
     pub lifecycle: Lifecycle,
-    /// Whether gossip has it alive.
+    /// Whether gossip considers the peer alive.
     pub alive: bool,
-    /// Whether it said goodbye, as a node does that is stopped.
+    /// Whether the peer announced its shutdown.
     pub has_left: bool,
-    /// Whether there is a link to it.
+    /// Whether this node has a link to the peer.
     pub has_outbound_link: bool,
-    /// Whether there is a link from it.
+    /// Whether the peer has a link to this node.
     pub has_inbound_link: bool,
-    /// The node through which packets for it go, if the direct path is down.
+    /// The node that relays packets to the peer, if the direct path is down.
     pub relayed_via: Option<Arc<str>>,
-    /// Connections of clients that it has.
+    /// Number of client connections at the peer.
     pub load: usize,
-    /// Whether its rooms are known exactly; else it is sent everything.
+    /// Whether the peer's rooms are known exactly. If not, it is sent everything.
     pub is_synced: bool,
-    /// Its rooms, as far as known.
+    /// Number of the peer's rooms that are known.
     pub rooms: usize,
-    /// The latest join of this node that it has acknowledged.
+    /// Sequence number of this node's latest join that the peer has acknowledged.
     pub acked_seq: u64,
     /// Round-trip time of the link.
     pub round_trip: Option<Duration>,
-    /// Bytes sent on the link, all in all.
+    /// Total bytes sent on the link.
     pub sent_bytes: u64,
-    /// Forwards given to the link.
+    /// Forwards queued on the link.
     pub forwarded: u64,
     /// Bytes of forwards sent.
     pub forwarded_bytes: u64,
-    /// Writes that those took.
+    /// Number of writes used for those forwards.
     pub forwarded_chunks: u64,
-    /// Forwards that came from it.
+    /// Forwards received from the peer.
     pub received: u64,
-    /// Bytes of them.
+    /// Bytes of forwards received from the peer.
     pub received_bytes: u64,
-    /// Bytes of forwards that wait.
+    /// Bytes of forwards currently queued for the peer.
     pub queued_bytes: usize,
 }
 
-/// Figures of a node's cluster since its start.
+/// Cluster counters of one node since startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Totals {
-    /// Forwards given to links.
+    /// Forwards queued on links.
     pub forwarded: u64,
-    /// Forwards dropped as a peer did not keep up.
+    /// Forwards dropped because a peer did not keep up.
     pub dropped: u64,
-    /// Forwards that came from peers.
+    /// Forwards received from peers.
     pub received: u64,
     /// Gossip messages dropped.
     pub gossip_dropped: u64,
-    /// Connections of nodes that were refused.
+    /// Inbound connections that were rejected.
     pub refused: u64,
     /// Bytes of packets passed on between nodes that cannot reach each other.
     pub relayed_bytes: u64,

@@ -1,5 +1,5 @@
-//! Connections to ports that are not for clients: as many as there is room for, and those that have not said
-//! anything yet give way to new ones.
+//! Accept loop for the private ports, with a connection limit. At the limit, connections that have
+//! not sent anything yet are evicted in favor of new ones.
 
 mod eviction;
 
@@ -18,30 +18,30 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use eviction::{IdleConnections, IdleGuard};
 
-/// Connections at once. When there are so many, those that have said nothing give way to further
-/// ones; if all have, these wait to be accepted.
+/// Maximum number of concurrent connections. At the limit, idle connections are evicted; if there
+/// are none, new ones wait in the backlog.
 const MAX_CONNECTIONS: usize = 4096;
 
-/// How long a peer may take for its first byte.
+/// Time that a peer has to send its first byte.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long the acceptor rests when there is no place, or the process has no file left.
+/// Backoff when the connection limit is reached or `accept` fails.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// A place among the connections, until it is dropped.
+/// Counts one connection towards the limit until it is dropped.
 pub(crate) struct ConnectionPermit {
     _permit: OwnedSemaphorePermit,
     idle: Option<IdleGuard>,
 }
 
 impl ConnectionPermit {
-    /// The same place, which does not give way.
+    /// Exempts the connection from eviction.
     pub(crate) fn into_permanent(self) -> Self {
         let idle = None;
         Self { idle, ..self }
     }
 
-    /// Returns when the connection has to give way. Cancel-safe.
+    /// Completes when the connection is evicted. Cancel-safe.
     pub(crate) async fn evicted(&mut self) {
         match &mut self.idle {
             Some(idle) => idle.evicted().await,
@@ -49,8 +49,8 @@ impl ConnectionPermit {
         }
     }
 
-    /// Waits for the first byte, with which the place is for good; false if the connection has to go without
-    /// one.
+    /// Waits for the first byte, which exempts the connection from eviction. Returns `false` if the
+    /// connection was closed, evicted or timed out first.
     pub(crate) async fn received_first_byte(&mut self, stream: &TcpStream) -> bool {
         let mut first = [0];
         let received_first_byte = tokio::select! {
@@ -63,7 +63,8 @@ impl ConnectionPermit {
     }
 }
 
-/// Accepts until `shutdown`, then waits for the connections to end. `port` names it in the log.
+/// Accepts and serves connections until `shutdown`, then waits for them to end. `port` names the
+/// listener in the log.
 pub(crate) async fn accept_loop<S, A, F, W>(
     port: &'static str,
     mut accept: A,
@@ -78,7 +79,7 @@ pub(crate) async fn accept_loop<S, A, F, W>(
     let idle_connections = IdleConnections::default();
     let connections = TaskTracker::new();
     loop {
-        // Both are cancel-safe.
+        // Both branches are cancel-safe.
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = async {
@@ -100,7 +101,7 @@ pub(crate) async fn accept_loop<S, A, F, W>(
             }
             (Err(error), _) => {
                 tracing::warn!(port, %error, "connections cannot be accepted");
-                // It may be that no file is left.
+                // The process may be out of file descriptors, so free one.
                 idle_connections.evict_oldest(Instant::now());
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }

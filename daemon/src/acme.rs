@@ -1,22 +1,23 @@
-//! A certificate from a CA, asked for by ACME (RFC 8555) and proved by TLS-ALPN-01 (RFC 8737): on the
-//! public port itself, in the handshake, so that no other port is needed.
+//! Automatic certificates via ACME (RFC 8555) with the TLS-ALPN-01 challenge (RFC 8737).
 //!
-//! What fails here never keeps a node from starting, nor from showing the certificate that it has. An
-//! order that the CA takes is followed to its end, over failures that pass and over restarts: another one
-//! would count against the CA's limits, and begin the wait anew.
+//! The challenge is answered in the TLS handshake of the public port, so no other port is needed.
 //!
-//! | module | what it is |
+//! A failure here never prevents the node from starting or from serving its current certificate.
+//! Once the CA accepts an order, it is followed to completion across transient errors and restarts,
+//! because a new order would count against the CA's rate limits and restart the wait.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `plan` | PURE: when to ask the CA, when to ask again, and what comes next for an order |
-//! | `kept` | the account, the order and the certificate in the data folder |
-//! | `certificate` | a chain and its key |
-//! | `answers` | what a handshake is answered with |
-//! | `account` | the account with the CA |
-//! | `order` | one order, from its making to the certificate |
-//! | `renewal` | when the CA wants a certificate renewed |
-//! | `https` | the way to the CA |
-//! | `failure` | what can go wrong |
-//! | `figures` | what operators see |
+//! | `schedule` | PURE: renewal times, retry backoff and order states |
+//! | `store` | account, order and certificate in the data directory |
+//! | `certificate` | a certificate chain with its key |
+//! | `cert_resolver` | selects the certificate for a TLS handshake |
+//! | `account` | the ACME account |
+//! | `order` | creating, validating and finalizing an order |
+//! | `renewal` | fetching the CA's renewal information (ARI) |
+//! | `https` | HTTP client for the CA |
+//! | `acme_error` | error types |
+//! | `metrics` | status for health checks and metrics |
 
 mod account;
 mod acme_error;
@@ -58,13 +59,14 @@ use store::AcmeStore;
 pub(crate) use cert_resolver::ACME_TLS_ALPN;
 pub(crate) use metrics::{AcmeStatus, PendingOrder};
 
-/// The longest sleep until the time of day is looked at again: it may be set, and machines rest.
+/// Maximum sleep before the wall clock is checked again, in case it was set or the machine was
+/// suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(3600);
 
-/// How long a disk may take.
+/// Timeout for disk operations.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Asks for certificates. A cheap handle.
+/// Obtains and renews the node's certificate. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Acme(Arc<Inner>);
 
@@ -73,37 +75,38 @@ struct Inner {
     store: AcmeStore,
     challenges: Challenges,
     metrics: Metrics,
-    /// What was kept over a restart.
+    /// State restored from the previous run.
     initial_state: RenewalState,
-    /// An operator wants another attempt now.
+    /// Signalled when an operator requests an immediate attempt.
     wakeup: Notify,
-    /// Whether the certificate is to be renewed though it need not be.
+    /// Whether to renew even though the certificate is not due.
     force_renewal: AtomicBool,
 }
 
-/// What the next step goes by.
+/// State from which the renewal loop decides its next step.
 #[derive(Clone, Debug, Default)]
 struct RenewalState {
-    /// The certificate, if it is the one that is wanted.
+    /// Validity of the current certificate, if it matches the configured CA and domains.
     certificate: Option<Validity>,
     retry: RetryState,
-    /// When the CA wants the certificate renewed.
+    /// The CA's suggestion for when to renew.
     ari: AriState,
-    /// The order that is under way.
+    /// The pending order, if any.
     order: Option<store::StoredOrder>,
 }
 
 impl RenewalState {
-    /// When the CA is asked next for a certificate, or for what became of the order.
+    /// Returns when to place the next order or poll the pending one.
     fn next_attempt_at(&self, now: i64) -> i64 {
         match &self.order {
-            // A clock that was put back must not make it wait for years.
+            // Capped, so that setting the clock back cannot cause a wait of years.
             Some(order) => order.next_poll_at.min(now + schedule::MAX_BACKOFF_SECS),
             None => schedule::next_attempt_at(self.certificate, &self.ari, self.retry, now),
         }
     }
 
-    /// When the CA is asked next whether it wants the certificate renewed, if it is.
+    /// Returns when to poll the CA's renewal information, or `None` without a valid certificate or
+    /// during an order.
     fn next_ari_poll_at(&self, now: i64) -> Option<i64> {
         let is_valid = self.certificate.is_some_and(|it| now <= it.not_after);
         (is_valid && self.order.is_none()).then_some(self.ari.next_poll_at)
@@ -111,9 +114,11 @@ impl RenewalState {
 }
 
 impl Acme {
-    /// Reads what an earlier run has kept in the data folder, and gives what clients are shown until
-    /// there is something newer: the kept certificate, or none at all, which refuses them. `None` if
-    /// no certificate is to be asked for.
+    /// Restores the previous run's state from the data directory. Returns `None` if ACME is
+    /// disabled.
+    ///
+    /// Also returns the initial TLS configuration, which serves the stored certificate or, if there
+    /// is none, rejects clients.
     pub(crate) fn open(
         settings: &config::Acme,
         data_dir: &Path,
@@ -133,7 +138,7 @@ impl Acme {
         if let Some(order) = &mut order
             && order.key.is_none()
         {
-            // The CA may be looking for the proof, which nobody shows until the order is looked at.
+            // Poll at once: the CA may be validating, and challenges are only served after a poll.
             order.next_poll_at = 0;
         }
         let initial_state = RenewalState {
@@ -158,35 +163,35 @@ impl Acme {
         Ok(Some((acme, served)))
     }
 
-    /// How it stands, for operators.
+    /// Returns the current status, for health checks and metrics.
     pub(crate) fn status(&self) -> AcmeStatus {
         self.0.metrics.status()
     }
 
-    /// Which certificates it asks for, and whom.
+    /// Returns the ACME settings.
     pub(crate) fn settings(&self) -> &config::Acme {
         &self.0.settings
     }
 
-    /// Has an attempt that waits after a failure made now.
+    /// Skips the backoff after a failure and retries immediately.
     pub(crate) fn retry_now(&self) {
         self.0.wakeup.notify_one();
     }
 
-    /// Has the certificate renewed now, however new it is.
+    /// Renews the certificate immediately, regardless of its age.
     pub(crate) fn renew(&self) {
         self.0.force_renewal.store(true, Relaxed);
         self.0.wakeup.notify_one();
     }
 
-    /// Asks for certificates whenever one is due, until it is dropped.
+    /// Runs the renewal loop until the future is dropped.
     pub(crate) async fn run(self, certificates: Arc<tls::Certificate>) {
         let mut state = self.0.initial_state.clone();
         loop {
             let (due, ari_poll_at) = (state.next_attempt_at(now()), state.next_ari_poll_at(now()));
             self.0.metrics.next_attempt_at(due);
             if ari_poll_at.is_some_and(|ari_poll_at| ari_poll_at <= now()) {
-                // First: it may want the certificate renewed later than one would think.
+                // Poll before renewing: the CA may suggest a later time than the default.
                 self.poll_renewal_info(&mut state).await;
                 continue;
             }
@@ -203,10 +208,11 @@ impl Acme {
         }
     }
 
-    /// Sleeps until then at most. Whether an operator wants an attempt now, and it may be of use.
+    /// Sleeps until `until` at the latest. Returns `true` if an operator forced a renewal, or
+    /// requested a retry while there is something to retry.
     async fn wait_for_manual_renewal(&self, state: &RenewalState, until: i64) -> bool {
         let wait = Duration::from_secs((until - now()).try_into().unwrap_or_default());
-        // Both are cancel-safe.
+        // Both branches are cancel-safe.
         let was_woken = tokio::select! {
             () = tokio::time::sleep(MAX_SLEEP.min(wait)) => false,
             () = self.0.wakeup.notified() => true,
@@ -216,7 +222,7 @@ impl Acme {
         self.0.force_renewal.swap(false, Relaxed) || (was_woken && is_waiting)
     }
 
-    /// Asks the CA when it wants the certificate renewed. Most say so, and none has to.
+    /// Asks the CA when to renew (ARI). Most CAs support this, but it is optional.
     async fn poll_renewal_info(&self, state: &mut RenewalState) {
         let before = std::mem::take(&mut state.ari);
         let (window, now) = (before.window, now());
@@ -247,8 +253,9 @@ impl Acme {
         }
     }
 
-    /// Goes on with the order that is under way, or makes one. Shows what is issued; an order whose
-    /// certificate is not there yet is looked at again later.
+    /// Continues the pending order or creates one, and installs the certificate once it is issued.
+    ///
+    /// An order that is not complete yet is scheduled for another poll.
     async fn attempt(
         &self,
         state: &mut RenewalState,
@@ -272,7 +279,8 @@ impl Acme {
         let order = match &mut state.order {
             Some(order) => order,
             none => {
-                // Before the attempt: one that ends with the process counts as failed.
+                // Record a failure in advance, so that a crash during the attempt counts towards
+                // the backoff.
                 let assumed_failure = state.retry.failed(now(), random::bytes(), 0);
                 self.persist_retry_state(assumed_failure)
                     .await
@@ -280,7 +288,7 @@ impl Acme {
                 let (domains, directory) = (&settings.domains, &settings.directory);
                 tracing::info!(?domains, %directory, "asking the CA");
                 let order = none.insert(order::create(settings, store).await?);
-                // From here on a restart goes on with the order.
+                // The order is persisted now, so a restart resumes it. Undo the recorded failure.
                 self.persist_retry_state_or_warn(state.retry).await;
                 order
             }
@@ -306,7 +314,7 @@ impl Acme {
         Ok(())
     }
 
-    /// Plans another attempt, with the same order if that can still come to something.
+    /// Schedules the next attempt with backoff, reusing the order unless the error invalidated it.
     async fn schedule_retry(&self, state: &mut RenewalState, error: &AcmeError) {
         state.retry = state
             .retry
@@ -351,7 +359,7 @@ impl Acme {
         ServerCert::with_resolver(Arc::new(resolver), ACME_TLS_ALPN, lifetime)
     }
 
-    /// Keeps what the next run needs, so that restarts do not hammer the CA.
+    /// Persists the retry state, so that a restart loop cannot hammer the CA.
     async fn persist_retry_state(&self, retry: RetryState) -> io::Result<()> {
         let acme = self.clone();
         run_blocking_io(move || {
@@ -362,7 +370,7 @@ impl Acme {
         .await
     }
 
-    /// The same, where nothing depends on it.
+    /// Persists the retry state, only logging a failure.
     async fn persist_retry_state_or_warn(&self, retry: RetryState) {
         if let Err(error) = self.persist_retry_state(retry).await {
             tracing::warn!(%error, "what came of an attempt cannot be kept");
@@ -370,20 +378,20 @@ impl Acme {
     }
 }
 
-/// What is there of a certificate from a CA, for who looks from outside.
+/// ACME state as found on disk, for `tidings doctor`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredStatus {
-    /// When the kept certificate is valid.
+    /// Validity of the stored certificate.
     pub(crate) lifetime: Option<Validity>,
-    /// Attempts that have failed in a row.
+    /// Number of consecutive failed attempts.
     pub(crate) failures: u32,
-    /// What the CA has yet to do, if an order is under way.
+    /// The pending order, if any.
     pub(crate) pending_order: Option<PendingOrder>,
-    /// Why it cannot be used, if it cannot.
+    /// Error from loading the stored certificate, if any.
     pub(crate) certificate_error: Option<String>,
 }
 
-/// Looks at what is kept in a data folder. Waits for the disk.
+/// Reads the ACME state from a data directory. Blocks on disk I/O.
 pub(crate) fn stored_status(settings: &config::Acme, data_dir: &Path) -> StoredStatus {
     let store = AcmeStore::new(data_dir.join(backup::ACME_DIR));
     let (lifetime, certificate_error) = match store.load_certificate() {
@@ -404,7 +412,7 @@ pub(crate) fn stored_status(settings: &config::Acme, data_dir: &Path) -> StoredS
     }
 }
 
-/// Does what waits for a disk elsewhere, under a deadline.
+/// Runs disk I/O on a blocking thread, with a timeout.
 async fn run_blocking_io<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
 where
     T: Send + 'static,
@@ -418,7 +426,7 @@ where
     }
 }
 
-/// The time of day, Unix seconds.
+/// Returns the current time in Unix seconds.
 fn now() -> i64 {
     (now_ms() / 1000) as i64
 }

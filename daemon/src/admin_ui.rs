@@ -1,18 +1,20 @@
-//! The namespace of Socket.IO's Admin UI (`@socket.io/admin-ui`): a page that is served from
-//! elsewhere, logs in here, and sees and acts on all nodes. `docs/admin.md` is for operators.
+//! Server side of the Socket.IO Admin UI (`@socket.io/admin-ui`).
 //!
-//! | module | what it is |
+//! The UI is a separately hosted page that logs in to this namespace to monitor and control all
+//! nodes. `docs/admin.md` describes it for operators.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `handler` | the namespace, beside those of the application |
-//! | `login` | who may look, and for how long |
-//! | `wish` | PURE: what the page asks for |
-//! | `watch` | this node's one task for whoever looks, on any node |
-//! | `figures` | what the node has done, second by second |
+//! | `handler` | serves the admin namespace alongside the application's |
+//! | `login` | operator authentication |
+//! | `command` | PURE: parses the UI's commands |
+//! | `monitor` | per-node task that streams events and statistics to operators |
+//! | `stats` | per-second traffic statistics |
 //!
-//! Whoever looks is in the room `ROOM` of the namespace, so each node knows by the interest in
-//! that room, as with any other, whether there is somebody. If so, its shards note what happens
-//! ([`crate::notes`]), and its task emits that to the room: the way of all emits carries it to every node. If not, the shards
-//! note nothing and the task collects nothing.
+//! Connected operators join `OPERATORS_ROOM`, so every node learns of them through ordinary room
+//! interest. While there are any, shards record admin events (`admin_events`), and the monitor task
+//! emits them to that room, which delivers them across the cluster. Without operators, nothing is
+//! collected.
 
 mod command;
 mod handler;
@@ -25,5 +27,5 @@ pub use login::Operator;
 pub use monitor::Monitor;
 pub(crate) use monitor::run;
 
-/// The room of everybody who looks.
+/// Room that every connected operator joins.
 pub(crate) const OPERATORS_ROOM: &str = "operators";

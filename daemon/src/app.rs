@@ -1,15 +1,15 @@
-//! What a connected client may do, and what is known about it.
+//! Application layer: authentication, accounts and subscriptions.
 //!
-//! | module | what it decides |
+//! | module | contents |
 //! |---|---|
-//! | `accounts` | users, sessions and API keys over the embedded store |
-//! | `admins` | who may use the admin page |
-//! | `auth` | who a socket belongs to |
-//! | `channels` | the default handler: `subscribe:` and `unsubscribe:` by configuration |
-//! | `console` | what the admin socket can be asked about all that |
-//! | `cookie` | PURE: the signature of an `express-session` cookie |
-//! | `keys` | who makes a request to the private API, and what for |
-//! | `shared` | logins that an application keeps in MongoDB |
+//! | `accounts` | users, sessions and API keys in the embedded store |
+//! | `admins` | accounts and sessions of the admin page |
+//! | `auth` | authenticates a socket at CONNECT |
+//! | `channels` | the default handler: `subscribe:` and `unsubscribe:` for configured channels |
+//! | `admin_rpc` | requests over the admin socket |
+//! | `cookie` | PURE: `express-session` cookie signatures |
+//! | `keys` | API keys and their scopes |
+//! | `mongo_sessions` | cache of the application's sessions in MongoDB |
 
 pub mod accounts;
 pub(crate) mod admin_rpc;

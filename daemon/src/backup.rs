@@ -1,7 +1,7 @@
-//! What of a data folder belongs into a backup beside its store.
+//! Files in the data directory that a backup includes in addition to the store.
 //!
-//! Certificates that a CA issued, and the account with it, are worth keeping: a CA gives only so many
-//! in a week. Everything else in the folder is made anew at each start.
+//! These are the ACME account and certificates, because CAs limit how many they issue per week. All
+//! other files are recreated at startup.
 
 use std::{
     fs,
@@ -11,21 +11,21 @@ use std::{
 
 use crate::files::{self, ignore_not_found};
 
-/// The folder in the data folder that is kept.
+/// Subdirectory of the data directory that holds the ACME state.
 pub const ACME_DIR: &str = "acme";
 
-/// The value in the store that a restored node must not have: its id in the history of recoverable
-/// rooms. Without one a node takes a new one.
+/// Store key of the node's id in the recovery history. A restore omits it, so that the node picks a
+/// new id.
 pub use crate::recovery::store_adapter::NODE_ID_KEY;
 
-/// Files of the data folder, by their names in a backup.
+/// Reads the extra files and returns them with their names in the backup.
 pub fn read_extra_files(data_dir: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut extra_files = Vec::new();
     let entries = ignore_not_found(fs::read_dir(data_dir.join(ACME_DIR)))?;
     for entry in entries.into_iter().flatten() {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // What is half written ends so; it is replaced in a moment.
+        // Skip temporary files that are about to be renamed.
         if entry.file_type()?.is_file() && !name.ends_with(".new") {
             extra_files.push((format!("{ACME_DIR}/{name}"), fs::read(entry.path())?));
         }
@@ -34,7 +34,7 @@ pub fn read_extra_files(data_dir: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(extra_files)
 }
 
-/// Writes such files where they were. Names that are not ours are passed over.
+/// Writes a backup's extra files into `data_dir`, skipping unknown names.
 pub fn restore_extra_files(data_dir: &Path, extra_files: &[(String, Vec<u8>)]) -> io::Result<()> {
     for (name, content) in extra_files {
         let Some((ACME_DIR, file)) = name.split_once('/') else {

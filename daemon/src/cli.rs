@@ -1,20 +1,20 @@
-//! The command line of `tidings`: what was asked is done, and becomes an exit code.
+//! The `tidings` command line: parses arguments, runs the command and maps errors to exit codes.
 //!
-//! | module | holds |
+//! | module | contents |
 //! |---|---|
-//! | `args` | the commands and their help |
-//! | `demo` | the settings of the demo, and its folder |
-//! | `cluster` | the cluster's key, and how its nodes are |
-//! | `admin` | users, sessions, keys and admins: in the running daemon, or in the store itself |
-//! | `backup` | the store as one file, and back |
-//! | `migrate` | indexes in an application's MongoDB |
-//! | `password` | asking for a password without showing it |
-//! | `doctor` | what is wrong, and what to do |
-//! | `health` | whether the node here serves |
-//! | `reload` | the running daemon reads its settings anew |
-//! | `generate` | manual pages and completions, from the commands themselves |
-//! | `service` | root's commands about the node that systemd runs |
-//! | `output` | text in columns |
+//! | `args` | commands, options and help texts |
+//! | `demo` | configuration and data directory of the demo |
+//! | `cluster` | cluster key and status |
+//! | `admin` | users, sessions, keys and admins, via the daemon or directly in the store |
+//! | `backup` | backup and restore |
+//! | `migrate` | indexes in the application's MongoDB |
+//! | `password` | password prompt |
+//! | `doctor` | diagnostics |
+//! | `health` | health check of the local node |
+//! | `reload` | configuration reload |
+//! | `generate` | man pages and shell completions |
+//! | `service` | runs root's commands as the systemd service |
+//! | `output` | table formatting |
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -46,13 +46,13 @@ mod service;
 
 use args::{Cli, Command};
 
-/// Wrong usage or configuration, as `sysexits.h` names it.
+/// Exit code for invalid usage or configuration, from `sysexits.h`.
 const EX_USAGE: u8 = 64;
 
-/// The node or its store cannot be reached.
+/// Exit code for an unreachable node or store, from `sysexits.h`.
 const EX_UNAVAILABLE: u8 = 69;
 
-/// Does what the arguments say. The first one is the program's own name.
+/// Runs the command in `args`, whose first element is the program name.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     let parsed = Cli::command()
@@ -67,7 +67,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     match run(cli.command) {
         Ok(code) => code,
-        // Whoever read the output has seen enough.
+        // The reader closed the pipe, as `head` does.
         Err(CliError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
@@ -85,7 +85,8 @@ fn run(command: Command) -> Result<ExitCode, CliError> {
             Ok(lifecycle::serve(config, settings.config))
         }
         Command::Demo(options) => {
-            // The demo is the same everywhere: only single settings change it, no file does.
+            // The demo ignores configuration files, so that it behaves the same everywhere.
+            // Individual variables still apply.
             let env = config::environment().filter(|(name, _)| name != config::CONFIG_FILE_VAR);
             let (config, trader) = demo::prepare(&options, Config::load(None, env)?)?;
             Ok(lifecycle::demo(config, trader))
@@ -139,43 +140,43 @@ fn run(command: Command) -> Result<ExitCode, CliError> {
     }
 }
 
-/// Why a command was not carried out.
+/// Error from a CLI command.
 #[derive(Debug, thiserror::Error)]
 enum CliError {
-    /// The settings are wrong; nothing was started.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The certificate cannot be used; nothing was started.
+    /// The TLS certificate cannot be loaded.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsError),
-    /// The demo cannot have its folder.
+    /// The demo's data directory cannot be prepared.
     #[error(transparent)]
     Demo(#[from] demo::DemoError),
-    /// Users, sessions or keys are as they were, unless the message says otherwise.
+    /// A call to the daemon or the store failed.
     #[error(transparent)]
     Admin(#[from] admin::AdminError),
-    /// There is no key.
+    /// Creating the cluster key failed.
     #[error(transparent)]
     Cluster(#[from] cluster::ClusterError),
-    /// The node runs, but does not serve.
+    /// The node is running but unhealthy.
     #[error(transparent)]
     Health(#[from] health::UnhealthyError),
-    /// The files are not all written.
+    /// Writing the man pages failed.
     #[error(transparent)]
     Generate(#[from] generate::GenerateError),
-    /// There is no backup, or nothing was restored from it.
+    /// A backup or restore failed.
     #[error(transparent)]
     Backup(#[from] backup::BackupCommandError),
-    /// MongoDB is as it was, unless the message says otherwise.
+    /// The MongoDB migration failed.
     #[error(transparent)]
     Migrate(#[from] migrate::MigrateError),
-    /// There is no password to work with.
+    /// Reading the password failed.
     #[error(transparent)]
     Password(#[from] password::PasswordError),
-    /// The password cannot be hashed.
+    /// Hashing the password failed.
     #[error(transparent)]
     Hash(#[from] passwords::PasswordError),
-    /// The answer could not be written; what was asked is done.
+    /// The command succeeded, but writing its output failed.
     #[error("cannot write the answer: {0}")]
     Output(#[source] io::Error),
 }
@@ -223,7 +224,7 @@ fn print(text: &str) -> Result<ExitCode, CliError> {
 }
 
 fn print_error(error: &CliError) {
-    // With standard error gone, the exit code must do.
+    // If standard error is closed, the exit code has to suffice.
     let _ = writeln!(
         io::stderr(),
         "tidings: {}",
@@ -231,7 +232,7 @@ fn print_error(error: &CliError) {
     );
 }
 
-/// Help and the version were asked for; all else is wrong usage.
+/// Prints a clap error or help text. Only `--help` and `--version` count as success.
 fn print_usage(error: &clap::Error) -> ExitCode {
     let _ = error.print();
     if error.use_stderr() {

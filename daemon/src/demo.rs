@@ -1,7 +1,8 @@
-//! What `tidings demo` shows: a simulated market and the page that watches it.
+//! `tidings demo`: a simulated market and a dashboard page.
 //!
-//! [`market`] and [`page`] touch neither socket nor clock; [`start`] feeds what the market returns
-//! to the hub. With an [`executor`], trades are made at its exchange, and the page takes orders.
+//! [`market`] and [`page`] use neither sockets nor clocks; [`start`] emits the market's events
+//! through the hub. If the [`trader`] is available, trades go through its simulated exchange and
+//! the page accepts orders.
 
 pub mod market;
 pub mod page;
@@ -22,16 +23,16 @@ use crate::{
     gateway::Gateway,
 };
 
-/// The users of the demo and their passwords. They log in on this machine only.
+/// Names and passwords of the demo users. The demo listens on loopback only.
 const DEMO_USERS: [(&str, &str); 2] = [("alice", "alice-demo"), ("bob", "bob-demo")];
 
-/// Any will do; the same one gives the same market.
+/// Arbitrary but fixed, so that every run produces the same market.
 const MARKET_SEED: u64 = 7;
 
-/// How often the market moves.
+/// Interval at which the market advances.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Makes the users and opens the market. `private` is where the node listens for backends.
+/// Creates the demo users and starts the market. `private` is the address of the HTTP API.
 pub async fn start(
     gateway: &Gateway,
     accounts: &Accounts,
@@ -75,10 +76,10 @@ pub async fn start(
     Ok(())
 }
 
-/// Where the market's traders trade.
+/// Routes the market's simulated trades to the trader, if there is one.
 struct TradeRouter {
     trader: Option<DemoTrader>,
-    /// Those who hold what they begin with.
+    /// Users whose opening positions have been bought.
     seeded_users: BTreeSet<String>,
 }
 
@@ -93,7 +94,8 @@ impl TradeRouter {
         }
     }
 
-    /// Has the executor do what there is to trade; gives what is left to be told.
+    /// Passes prices and trades to the trader. Returns the event if it should also be emitted
+    /// directly.
     async fn route(&mut self, event: MarketEvent) -> Option<MarketEvent> {
         let Some(trader) = &self.trader else {
             return Some(event);
@@ -151,7 +153,7 @@ fn to_emit_request(event: MarketEvent) -> EmitRequest {
     }
 }
 
-/// Tells whoever started the demo what to do next.
+/// Prints the demo's URL, logins and next steps.
 pub fn print_welcome(
     public: SocketAddr,
     private: SocketAddr,
@@ -182,6 +184,6 @@ pub fn print_welcome(
          Ctrl-C stops it. Start it again while the page is open: the page goes on; play money and orders begin anew.\n",
         dir.display()
     );
-    // The greeting is a kindness; the demo goes on without a terminal.
+    // The demo keeps running without a terminal.
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }

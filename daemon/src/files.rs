@@ -1,4 +1,4 @@
-//! Files that are for one user alone, and files that are there or not.
+//! Helpers for owner-only files and for files that may be missing.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-/// What was found; nothing if it is not there.
+/// Maps a `NotFound` error to `Ok(None)`.
 pub(crate) fn ignore_not_found<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
@@ -16,18 +16,19 @@ pub(crate) fn ignore_not_found<T>(found: io::Result<T>) -> io::Result<Option<T>>
     }
 }
 
-/// Makes a folder with those above it, unless it is there.
+/// Creates a directory and its parents with mode 0700, unless it exists.
 pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
-/// Makes a file that is not there.
+/// Creates a file with mode 0600. Fails if it exists.
 pub(crate) fn create_private(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(0o600).open(path)
 }
 
-/// Puts a file that was written into the place of another. After a power cut either is there.
+/// Renames `new` over `old` and syncs the directory. After a power failure, one of the two is
+/// intact.
 pub(crate) fn rename_durably(new: &Path, old: &Path) -> io::Result<()> {
     fs::rename(new, old)?;
     let dir = old.parent().filter(|it| !it.as_os_str().is_empty());

@@ -1,7 +1,8 @@
-//! A node from its configuration: build, spawn, serve, drain. Wiring only.
+//! Assembles a node from its configuration: build, spawn, serve and drain. Contains only wiring.
 //!
-//! [`build`] makes a [`Gateway`]: the store is open, recoverable rooms have their history, the
-//! shards' threads run. [`Gateway::accept`] takes clients, [`Gateway::drain`] moves them away and ends the node.
+//! [`build`] opens the store, loads the history of recoverable rooms, starts the shard threads and
+//! returns a [`Gateway`]. [`Gateway::accept`] starts accepting clients, and [`Gateway::drain`]
+//! moves them to other nodes and shuts down.
 
 mod acceptor;
 mod cluster;
@@ -65,53 +66,53 @@ use crate::{
     tls::{self, Certificate, ServerCert, TlsError},
 };
 
-/// Emits of handlers that wait for the switchboard.
+/// Capacity of the queue of emits from handlers to the hub.
 const EMIT_CAPACITY: usize = 1024;
 
-/// How much longer systemd is asked to wait while the store opens.
+/// Extension of systemd's start timeout that is requested repeatedly while the store opens.
 const SYSTEMD_TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
 
-/// Why a node did not start. No client was served.
+/// Error from starting a node. No client has been served when it occurs.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The store did not open.
+    /// The store could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The store failed while it was read.
+    /// Reading from the store failed.
     #[error("the store cannot be read: {0}")]
     Store(#[from] StoreError),
     /// A listener could not be bound.
     #[error("cannot listen on {address} ({key}): {source}")]
     Bind {
-        /// The configuration's key.
+        /// Name of the setting.
         key: &'static str,
-        /// The address that it names.
+        /// Address that could not be bound.
         address: SocketAddr,
-        /// What the system says.
+        /// Underlying I/O error.
         source: io::Error,
     },
-    /// A socket that was handed over cannot be used.
+    /// A socket passed in by systemd socket activation cannot be used.
     #[error("the socket {name:?} that was handed over cannot be used: {reason}")]
     ActivatedSocket {
-        /// Its name.
+        /// Name of the socket.
         name: String,
-        /// What is wrong with it.
+        /// Description of the problem.
         reason: String,
     },
-    /// The data folder cannot be made or written.
+    /// The data directory cannot be created or written.
     #[error("node.data_dir = {dir:?} cannot be used: {source}")]
     DataDir {
-        /// The folder.
+        /// Path of the directory.
         dir: std::path::PathBuf,
-        /// What the system says.
+        /// Underlying I/O error.
         source: io::Error,
     },
-    /// The admin socket cannot be made.
+    /// The admin socket cannot be created.
     #[error("cannot make the admin socket {path:?}: {source}")]
     AdminSocket {
-        /// Its path.
+        /// Path of the socket.
         path: std::path::PathBuf,
-        /// What the system says.
+        /// Underlying I/O error.
         source: io::Error,
     },
     /// A thread could not be started.
@@ -120,16 +121,16 @@ pub enum StartError {
     /// The certificate or its key cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The node cannot be one of several.
+    /// The node cannot join the cluster.
     #[error("the cluster cannot be joined ([cluster]): {0}")]
     Cluster(#[from] tidings_cluster::StartError),
-    /// Something of the application could not be set up.
+    /// Setting up the application failed.
     #[error("{0}")]
     Application(String),
 }
 
 impl StartError {
-    /// The process's exit code: 64 where the configuration is to be changed, else 1.
+    /// Returns the process exit code: 64 if the configuration must be fixed, otherwise 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             StartError::Tls(_) => 64,
@@ -138,50 +139,50 @@ impl StartError {
     }
 }
 
-/// What an application brings.
+/// The application-specific parts that are plugged into a gateway.
 pub struct Application {
-    /// Decides over clients.
+    /// Authorizes clients and handles their events.
     pub handler: Arc<dyn Handler>,
-    /// Serves its own public routes.
+    /// Additional routes on the public listener.
     pub routes: Arc<dyn AppRoutes>,
-    /// The admin UI that the handler has a namespace of, if there is one.
+    /// The Admin UI, if the handler serves its namespace.
     pub admin_ui: Option<Arc<Monitor>>,
-    /// The URLs that the handler asks.
+    /// Webhooks that the handler calls.
     pub hooks: Hooks,
 }
 
-/// What a handler is built upon.
+/// Node services from which an [`Application`] is built.
 #[derive(Clone)]
 pub struct AppDependencies {
     /// The open store.
     pub store: Store,
-    /// The node's limits.
+    /// The node's rate limits.
     pub limits: Limits,
-    /// The way to the other nodes.
+    /// Access to the other nodes of the cluster.
     pub relay: Arc<Relay>,
-    /// What clients may subscribe to.
+    /// Channels that clients may subscribe to.
     pub channels: Reloadable<BTreeMap<String, Channel>>,
-    /// The MongoDB that an application shares, if there is one.
+    /// The application's MongoDB, if configured.
     pub mongo: Option<Mongo>,
-    /// The logins that it keeps there.
+    /// Sessions that the application stores in that MongoDB.
     pub mongo_sessions: Option<MongoSessionCache>,
 }
 
-/// Settings that the configuration does not have.
+/// Options for tests, which cannot be set in the configuration.
 #[derive(Clone, Debug, Default)]
 pub struct TestOptions {
-    /// A path that speaks raw Engine.IO, for conformance tests.
+    /// Path that serves raw Engine.IO, for conformance tests.
     pub raw_path: Option<String>,
 }
 
-/// A node that is built and not yet listening.
+/// A node that is fully built, but does not accept clients until [`Gateway::accept`] is called.
 pub struct Gateway {
     node: Arc<Node>,
     limits: Limits,
     store: Store,
     shards: Vec<JoinHandle<()>>,
     tasks: TaskTracker,
-    /// Feeds the shards; ends with the history.
+    /// Task that feeds committed events to the shards. Ends when the history is closed.
     feed: tokio::task::JoinHandle<()>,
     stop: CancellationToken,
     drain: crate::config::Drain,
@@ -189,12 +190,12 @@ pub struct Gateway {
     access: Reloadable<AccessPolicy>,
 }
 
-/// Opens the store in a configuration's data folder.
+/// Opens the store in the configured data directory.
 pub fn open_store(config: &Config) -> Result<(Store, OpenReport), OpenError> {
     Store::open(StoreConfig::new(config.node.store_dir()))
 }
 
-/// What clients are shown, if the node speaks TLS, and who asks a CA for what comes next.
+/// Loads the TLS certificate, if any, and the ACME client that renews it, if configured.
 fn load_certificate(config: &Config) -> Result<(Option<ServerCert>, Option<Acme>), TlsError> {
     match Acme::open(&config.acme, &config.node.data_dir)? {
         Some((acme, server_cert)) => Ok((Some(server_cert), Some(acme))),
@@ -202,19 +203,19 @@ fn load_certificate(config: &Config) -> Result<(Option<ServerCert>, Option<Acme>
     }
 }
 
-/// Opens the store, and tells the log how it was found.
+/// Opens the store on a blocking thread and logs its state.
 async fn open_store_and_log(config: &Config) -> Result<(Store, OpenReport), StartError> {
     let opening = config.clone();
     let mut opening = tokio::task::spawn_blocking(move || open_store(&opening));
-    // A damaged store is copied first, which may take longer than systemd gives a start. What makes no
-    // progress ends by itself.
+    // A damaged store is copied first, which can exceed systemd's start timeout, so keep extending
+    // that. Opening has its own deadline if it stops making progress.
     let opened = loop {
         match tokio::time::timeout(SYSTEMD_TIMEOUT_EXTENSION / 3, &mut opening).await {
             Ok(opened) => break opened,
             Err(_) => {
                 let extension =
                     NotifyState::ExtendTimeoutUsec(SYSTEMD_TIMEOUT_EXTENSION.as_micros() as u32);
-                // Without systemd there is nobody to tell.
+                // This does nothing when not running under systemd.
                 let _ = sd_notify::notify(&[extension]);
             }
         }
@@ -230,7 +231,7 @@ async fn open_store_and_log(config: &Config) -> Result<(Store, OpenReport), Star
     Ok((store, report))
 }
 
-/// Builds a node: opens the store, then everything upon it.
+/// Builds a node: opens the store, then starts everything that depends on it.
 pub async fn build<F>(
     config: &Config,
     test_options: TestOptions,
@@ -267,7 +268,7 @@ where
         .map_err(StartError::Application)?;
 
     let generation = cluster::next_generation(&store).await?;
-    // Peers are answered once there is a node, in a moment.
+    // Peer requests are served once the node is attached to the relay, further down.
     let cluster = match cluster::settings(config, &store, generation).await? {
         Some(cluster) => Some(Cluster::start(cluster, relay.clone()).await?),
         None => None,
@@ -281,7 +282,7 @@ where
         cluster.clone(),
     )
     .await?;
-    // A node alone knows no other boots than its own.
+    // A standalone node never sees ids from another boot.
     let boot = cluster.as_ref().map_or(0, |_| generation);
     let (shards, mailboxes) = shards(config);
     let room_index = Arc::new(RoomIndex::default());
@@ -428,51 +429,53 @@ where
 }
 
 impl Gateway {
-    /// What all parts share.
+    /// Returns the node's shared state.
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
 
-    /// The limits that clients are held to.
+    /// Returns the node's rate limits.
     pub(crate) fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// What clients may subscribe to.
+    /// Returns the channels that clients may subscribe to.
     pub fn channels(&self) -> &Reloadable<BTreeMap<String, Channel>> {
         &self.channels
     }
 
-    /// Whom the node lets in.
+    /// Returns the access policy of the public listener.
     pub(crate) fn access(&self) -> &Reloadable<AccessPolicy> {
         &self.access
     }
 
-    /// Spawns work of the application that ends with the node.
+    /// Spawns an application task that is cancelled when the node stops.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(until_cancelled(self.stop.clone(), work));
     }
 
-    /// Spawns a server that finishes what it has begun once [`Gateway::closing`] is cancelled.
+    /// Spawns a server task that the drain waits for. The task must finish its in-flight work and
+    /// return once [`Gateway::shutdown_token`] is cancelled.
     pub fn spawn_tracked(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(boxed(work));
     }
 
-    /// Cancelled when the clients have been moved and no more emits are taken.
+    /// Returns a token that is cancelled once clients have been moved away and emits are no longer
+    /// accepted.
     pub fn shutdown_token(&self) -> CancellationToken {
         self.stop.clone()
     }
 
-    /// Takes clients from a listener. While the node drains they are told to come back later.
+    /// Starts accepting clients from `listener`. While the node drains, they are told to retry
+    /// later.
     pub fn accept(&self, listener: TcpListener) -> io::Result<()> {
         let (node, stop) = (self.node.clone(), self.stop.clone());
         let _ = node.public_addr.set(listener.local_addr()?);
         acceptor::start(node, listener.into_std()?, &self.tasks, stop)
     }
 
-    /// Waits until the node is one of its cluster, if it is to be: before, peers would not forward
-    /// to it, and what it takes in would not reach them. Then waits until it has the cluster's sessions,
-    /// users and keys.
+    /// Waits until the node has joined its cluster, if any, and has copied the cluster's sessions,
+    /// users and keys. Before it has joined, emits would not be forwarded in either direction.
     pub async fn wait_until_joined(&self) {
         if let Some(cluster) = self.node.relay.cluster() {
             cluster.ready().await;
@@ -481,14 +484,14 @@ impl Gateway {
         }
     }
 
-    /// The node is ready for clients.
+    /// Marks the node as ready for clients.
     pub fn mark_ready(&self) {
         self.node.advance_phase(Phase::Ready);
     }
 }
 
-/// Work that is dropped where it awaits once the node stops; nothing of it outlives the node. All such
-/// work is of one type, for which tokio is compiled once.
+/// Runs `work` until `stop` is cancelled, so that it cannot outlive the node. The future is boxed
+/// so that tokio's spawn code is instantiated only once.
 fn until_cancelled(
     stop: CancellationToken,
     work: impl Future<Output = ()> + Send + 'static,
@@ -502,7 +505,7 @@ fn until_cancelled(
     })
 }
 
-/// Work that ends by itself, of the same type.
+/// Boxes a task that ends by itself, giving it the same type as those from `until_cancelled`.
 fn boxed(work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<()> {
     Box::pin(work)
 }

@@ -1,20 +1,20 @@
-//! Hooks: URLs of an application that are told of clients, and answer their events. `docs/hooks.md`
-//! describes them.
+//! Webhooks: application URLs that are notified of clients and respond to their events. See
+//! `docs/hooks.md`.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `wire` | PURE: what is said, as JSON; the signature |
-//! | `answer` | PURE: what is answered, as languages write it |
-//! | `queue` | PURE: what waits, in which order, and how much of it |
-//! | `pace` | PURE: how much is asked at once, and how long that may take |
-//! | `outage` | PURE: what the log says of what fails again and again |
-//! | `hook` | one URL, and what waits for it |
-//! | `figures` | how it does, for operators |
-//! | `caller` | sends requests, and repeats them |
-//! | `effects` | does what answers ask for |
-//! | `stays` | who is connected, for ends that survive a crash |
-//! | `ends` | tells of them |
-//! | `work` | sends what waits, and deals with the answers |
+//! | `wire` | PURE: request bodies and their signature |
+//! | `response` | PURE: lenient parsing of responses |
+//! | `queue` | PURE: bounded queue of events, ordered per socket |
+//! | `batching` | PURE: adaptive batch size and request timeouts |
+//! | `outage` | PURE: throttled logging of repeated failures |
+//! | `hook` | one URL and its queue |
+//! | `metrics` | counters and failure logs |
+//! | `client` | HTTP client, with retries and backoff |
+//! | `actions` | runs the actions that a response requests |
+//! | `connections` | tracks connected clients, so that disconnects survive a crash |
+//! | `disconnects` | persists those connections and reports their disconnects |
+//! | `worker` | sends queued events and handles the responses |
 
 mod actions;
 mod batching;
@@ -54,20 +54,21 @@ pub(crate) use hook::{Hook, HookRequest, HookResult};
 pub(crate) use queue::QueueFull;
 pub(crate) use response::{HookRejection, HookResponse};
 
-/// What a client's coming and its end are called.
+/// Names of the hook events for a client's connect and disconnect.
 const CONNECT_EVENT: &str = "connect";
 const DISCONNECT_EVENT: &str = "disconnect";
 
-/// The question to peers which of some sockets they have.
+/// Peer query: which of the given sockets has the peer taken over?
 const SOCKETS_QUERY: &str = "hooks:here";
 
-/// The question to peers which of some users they have.
+/// Peer query: which of the given users are connected to the peer?
 const USERS_QUERY: &str = "hooks:present";
 
-/// Snapshots that are waited for at once: each keeps a job of the control plane, which logins need too.
+/// Maximum number of pending snapshot requests. Each occupies a control plane job, which logins
+/// also need.
 const MAX_PENDING_SNAPSHOTS: usize = 256;
 
-/// All hooks of a node; a cheap handle.
+/// All hooks of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Hooks {
     hooks: Arc<[Arc<Hook>]>,
@@ -84,7 +85,7 @@ impl Default for Hooks {
 }
 
 impl Hooks {
-    /// Those of a configuration.
+    /// Creates the configured hooks.
     pub fn new(settings: &[config::Hook]) -> Result<Self, String> {
         let mut hooks: Vec<Arc<Hook>> = Vec::new();
         for hook in settings {
@@ -97,25 +98,25 @@ impl Hooks {
         })
     }
 
-    /// All of them, in the order of the configuration.
+    /// Iterates over the hooks in configuration order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Hook>> {
         self.hooks.iter()
     }
 
-    /// The first that answers an event.
+    /// Returns the first hook that handles `event` in `namespace`.
     pub(crate) fn find_handler(&self, namespace: &str, event: &str) -> Option<&Arc<Hook>> {
         self.hooks
             .iter()
             .find(|hook| hook.handles(namespace, event))
     }
 
-    /// Whether any hook decides over the clients of a namespace.
+    /// Returns whether any hook decides on the admission of clients to `namespace`.
     pub(crate) fn has_connect_hook(&self, namespace: &str) -> bool {
         self.find_handler(namespace, CONNECT_EVENT).is_some()
     }
 
-    /// A client of such a namespace is on its way in, or back. It is let in once all have allowed it;
-    /// `refuse` makes the refusal.
+    /// Asks all connect hooks of the namespace whether a new or recovering client may connect. The
+    /// client is admitted once all have allowed it. `reject` builds the effect for a rejection.
     pub(crate) fn request_admission(
         &self,
         context: &mut SocketContext<'_>,
@@ -142,10 +143,10 @@ impl Hooks {
         }
     }
 
-    /// A client has come in.
+    /// Called when a client has connected.
     pub(crate) fn on_connect(&self, socket: &SocketView<'_>) {
         for hook in self.hooks.iter() {
-            // Others have heard of it as it arrived.
+            // Hooks that handle `connect` already track the client since its admission.
             if hook.handles(socket.namespace, DISCONNECT_EVENT)
                 && !hook.handles(socket.namespace, CONNECT_EVENT)
             {
@@ -154,7 +155,7 @@ impl Hooks {
         }
     }
 
-    /// A client has gone.
+    /// Called when a client has disconnected.
     pub(crate) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
         for hook in self.hooks.iter() {
             if hook.handles(socket.namespace, DISCONNECT_EVENT) {
@@ -163,7 +164,7 @@ impl Hooks {
         }
     }
 
-    /// Answers a peer that wants to know which sockets are here.
+    /// Responds to a peer's `SOCKETS_QUERY` or `USERS_QUERY`. Returns `None` for other events.
     pub(crate) fn handle_peer_query(
         &self,
         event: &str,
@@ -187,7 +188,8 @@ impl Hooks {
         response.ok()
     }
 
-    /// What a subscriber gets first, asked for once it is polled.
+    /// Requests the initial snapshot for a subscriber. The request is queued when the future is
+    /// first polled.
     pub(crate) fn snapshot(
         &self,
         hook: &Arc<Hook>,
@@ -210,7 +212,7 @@ impl Hooks {
         }
     }
 
-    /// Ready once all that clients have sent is dealt with.
+    /// Waits until all queued and in-flight events have been handled.
     pub(crate) async fn wait_idle(&self) {
         const POLL_INTERVAL: Duration = Duration::from_millis(10);
         while self.hooks.iter().any(|hook| !hook.queue().is_idle()) {
@@ -218,7 +220,7 @@ impl Hooks {
         }
     }
 
-    /// Does all their work, for as long as the node lives.
+    /// Runs the workers of all hooks for the lifetime of the node.
     pub(crate) async fn run(&self, store: Store, deps: worker::WorkerDeps) {
         worker::run(&self.hooks, &store, deps).await;
     }

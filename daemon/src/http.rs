@@ -1,21 +1,21 @@
-//! The HTTP edge: who asks, from where, and on behalf of which page.
+//! The HTTP layer: the public and private listeners, and the admin socket.
 //!
-//! | module | what it decides |
+//! | module | purpose |
 //! |---|---|
-//! | `bodies` | room for the bodies of all requests together |
-//! | `built_in` | PURE: files of a page that are built into the program |
-//! | `client_ip` | PURE: the address a request really came from |
-//! | `front` | what the public listener goes by, and where it meets the shards |
-//! | `serve` | one accepted TCP connection to its end, or until it is a WebSocket |
-//! | `proxied` | the client that a proxy names before its first byte |
-//! | `head` | the first request, looked at before hyper is asked for |
-//! | `public`, `engine` | the public routes; those of Engine.IO |
-//! | `admission` | asks a linked application whether a client may connect |
-//! | `upgrade` | from a request to a WebSocket on the shard that it belongs to |
-//! | `webtransport` | clients that come by QUIC instead, joined with WebSockets |
+//! | `body_budget` | memory budget shared by all request bodies |
+//! | `assets` | PURE: web assets embedded in the binary |
+//! | `client_ip` | PURE: the client's address behind trusted proxies |
+//! | `public_state` | settings and shared state of the public listener |
+//! | `serve` | serves one TCP connection until it closes or becomes a WebSocket |
+//! | `proxy_protocol` | the PROXY protocol header |
+//! | `first_request` | fast path for WebSocket handshakes, bypassing hyper |
+//! | `public`, `engine` | routing on the public listener; the Engine.IO endpoint |
+//! | `admission` | asks a linked server whether a client may connect |
+//! | `upgrade` | WebSocket upgrades, and handing them to the right shard |
+//! | `webtransport` | bridges WebTransport clients to WebSockets |
 //! | `login`, `client_files`, `site`, `health` | the daemon's own public routes |
 //! | `private`, `admin` | the private listener; the admin socket |
-//! | `origin` | PURE: which pages may talk to this node, and the CORS headers that say so |
+//! | `origin` | PURE: origin checks and CORS headers |
 
 pub(crate) mod admin;
 mod admission;

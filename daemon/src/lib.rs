@@ -1,51 +1,51 @@
-//! Tidings: a daemon that carries live events to browsers and apps over Socket.IO.
+//! Tidings: a daemon that delivers live events to browsers and apps over Socket.IO.
 //!
-//! A house of floors, from the ground up: each module uses only those that stand before it in this
-//! table. The lower ones are crates of their own, so that a change above builds little.
+//! The modules are layered: each may use only those above it in this table, which `tests/layers.rs`
+//! enforces. The lower layers are separate crates, to keep incremental builds short.
 //!
-//! | module | crate | what it is |
+//! | module | crate | contents |
 //! |---|---|---|
-//! | `protocol` | base | PURE: Engine.IO and Socket.IO packets, WebSocket frame heads, close reasons |
-//! | `clock`, `random` | base | the time of day; unguessable bytes |
-//! | `dial` | base | connections to others, by whichever of their addresses answers |
-//! | `histogram`, `scrape` | base | how long something takes, counted; what Prometheus reads |
-//! | `recurring`, `refusals` | base | what the log is told once a minute; who is refused, and why |
-//! | `live`, `locks` | base | what a reload replaces while others read it; locks that outlive a panic |
-//! | `object`, `id` | base | PURE: a JSON object taken apart by name; ids as strings or integers |
-//! | `text_file`, `secret`, `pem`, `shell_syntax` | base | settings, secrets and keys as people save them |
-//! | `cookies` | base | PURE: `Cookie` taken apart, `Set-Cookie` put together |
-//! | `passwords` | base | argon2id, off the async threads and bounded |
-//! | `tls` | base | the certificate that clients are shown |
-//! | `config` | config | TOML and environment → checked `Config` |
-//! | `ids` | plane | the names of connections and sockets, which say where they live |
-//! | `cursor` | plane | PURE: a place in the history, as clients and logs name it |
-//! | `event` | plane | an event on its way, and its stored form |
-//! | `handler` | plane | the trait that decides over clients |
-//! | `limits` | plane | events, handshakes, logins and subscriptions against their limits |
-//! | `recovery` | plane | recoverable rooms: the log, and records of sockets |
-//! | `peers` | plane | the way out to the other nodes |
-//! | `notes` | plane | what shards tell while somebody looks by the admin UI |
-//! | `backends` | plane | linked backends, and what waits for each |
-//! | `board` | plane | what all shards know of rooms: who has members, the last values |
-//! | `transport` | plane | a WebSocket as a shard holds it, and what waits for it |
-//! | `shard` | plane | connections, rooms, delivery: one thread for each |
-//! | `hub` | plane | emits → shards with members; questions to all shards |
-//! | `relay` | plane | what comes from the other nodes, and what they are asked |
-//! | `link` | plane | Socket.IO servers that are linked to the node |
-//! | `cases` | daemon | PURE: tables of cases for tests |
-//! | `files` | daemon | files for one user alone |
-//! | `idle` | daemon | connections to ports that are not for clients, and which of them give way |
-//! | `hooks` | daemon | an application's URLs that are told of clients and answer their events |
-//! | `app` | daemon | what a client may do: sessions, channels, keys |
-//! | `admin_ui` | daemon | the namespace of Socket.IO's Admin UI |
-//! | `backup`, `acme` | daemon | the files beside the store; a certificate from a CA |
-//! | `streams` | daemon | changes in MongoDB that become events |
-//! | `redis` | daemon | Redis' protocol, for programs that emit through it |
-//! | `node` | daemon | a whole node, for operators and for the wiring |
+//! | `protocol` | protocol | PURE: Engine.IO and Socket.IO packets, WebSocket frame headers |
+//! | `clock`, `random` | common | wall clock; cryptographic randomness |
+//! | `dial` | common | outgoing connections (Happy Eyeballs) |
+//! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
+//! | `log_throttle`, `rejection_log` | common | rate-limited logging, also of rejected clients |
+//! | `reloadable`, `locks` | common | values swapped on reload; locks that ignore poisoning |
+//! | `json_object`, `id` | common | PURE: raw JSON fields; ids as strings or integers |
+//! | `text_file`, `secret`, `pem`, `shell_syntax` | common | reading settings, secrets and keys |
+//! | `cookies` | common | PURE: `Cookie` parsing and `Set-Cookie` formatting |
+//! | `passwords` | common | argon2id on a bounded blocking pool |
+//! | `tls` | common | the server certificate |
+//! | `config` | config | TOML and environment → validated `Config` |
+//! | `ids` | dataplane | connection and socket ids, which encode their node and shard |
+//! | `cursor` | dataplane | PURE: positions in the recovery history |
+//! | `event` | dataplane | events in transit and in storage |
+//! | `handler` | dataplane | the `Handler` trait for application logic |
+//! | `limits` | dataplane | limits on events, handshakes, logins and subscriptions |
+//! | `recovery` | dataplane | recoverable rooms: event history and socket records |
+//! | `peers` | dataplane | outbound traffic to other nodes |
+//! | `admin_events` | dataplane | events that shards record for the Admin UI |
+//! | `linked_servers` | dataplane | linked Socket.IO servers and their queues |
+//! | `room_index` | dataplane | room state shared by all shards: membership and latest values |
+//! | `transport` | dataplane | a shard's WebSocket and its outbox |
+//! | `shard` | dataplane | threads that own connections, rooms and delivery |
+//! | `hub` | dataplane | routes emits and queries to shards |
+//! | `relay` | dataplane | inbound traffic from other nodes, and requests to them |
+//! | `link` | dataplane | protocol spoken with linked servers |
+//! | `test_table` | daemon | PURE: tables for table-driven tests |
+//! | `files` | daemon | owner-only files |
+//! | `accept_limit` | daemon | connection limits and eviction on private ports |
+//! | `hooks` | daemon | webhooks that receive client events |
+//! | `app` | daemon | sessions, channels and API keys |
+//! | `admin_ui` | daemon | the Socket.IO Admin UI namespace |
+//! | `backup`, `acme` | daemon | extra files in backups; automatic certificates |
+//! | `streams` | daemon | MongoDB change streams turned into events |
+//! | `redis` | daemon | Redis protocol for Socket.IO emitters |
+//! | `node` | daemon | handle to a whole node |
 //! | `http` | daemon | public and private routes |
 //! | `gateway` | daemon | `Config` → build → spawn → drain |
 //! | `demo` | daemon | a simulated market and its page |
-//! | `lifecycle` | daemon | the process: logs, signals, listeners |
+//! | `lifecycle` | daemon | process setup: logging, signals and listeners |
 //! | `cli` | daemon | the command line |
 
 mod accept_limit;

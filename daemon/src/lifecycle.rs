@@ -1,16 +1,16 @@
-//! A process's life: logs, runtime, listeners, signals, drain.
+//! Process lifecycle: logging, runtime, listeners, signals and graceful shutdown.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `certificate` | a renewed certificate is shown |
-//! | `control` | the runtime of the control plane |
-//! | `directives` | PURE: what the log is to tell |
-//! | `ending` | why a node ends: it is told to, or only a restart helps its storage |
-//! | `handed` | sockets that systemd has opened |
-//! | `joining` | the wait for the cluster, as health checks and systemd see it |
-//! | `lines` | the log on standard error |
-//! | `reload` | SIGHUP: what can change while the node runs |
-//! | `watchdog` | whether all parts still answer |
+//! | `certificate` | reloads certificate files when they change |
+//! | `control` | the control plane's runtime |
+//! | `log_filter` | PURE: translates `log.level` into a filter |
+//! | `shutdown` | waits for a signal or an unrecoverable storage failure |
+//! | `socket_activation` | sockets inherited from systemd |
+//! | `joining` | waits for the cluster while serving health checks |
+//! | `log_format` | writes log lines to standard error |
+//! | `reload` | configuration reload on SIGHUP |
+//! | `watchdog` | detects stuck threads |
 
 mod certificate;
 mod control;
@@ -68,30 +68,31 @@ use reload::Reloader;
 use shutdown::ShutdownCause;
 use socket_activation::ActivatedSockets;
 
-/// Runs a node until it is told to stop. A reload reads `file`, or the one that `TIDINGS_CONFIG`
-/// names.
+/// Runs a node until it shuts down. A reload reads `file`, or else the file named by
+/// `TIDINGS_CONFIG`.
 pub fn serve(config: Config, file: Option<PathBuf>) -> ExitCode {
     run(config, RunMode::Serve { file })
 }
 
-/// Runs a node with a simulated market, two users and a page; with a plan, the page takes orders.
+/// Runs a node with the demo market, users and page. With a trader setup, the page also accepts
+/// orders.
 pub fn demo(config: Config, trader: Option<demo::trader::TraderSetup>) -> ExitCode {
     run(config, RunMode::Demo { trader })
 }
 
-/// What a node is run for.
+/// Command that the node was started with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum RunMode {
-    /// For its clients, by a configuration that can be read again.
+    /// `tidings serve`, with the configuration file to reload from.
     Serve { file: Option<PathBuf> },
-    /// To be looked at.
+    /// `tidings demo`.
     Demo {
         trader: Option<demo::trader::TraderSetup>,
     },
 }
 
 fn run(config: Config, mode: RunMode) -> ExitCode {
-    // First of all, while there is one thread.
+    // Must come first: it modifies the environment, which is safe only while there is one thread.
     let activated = ActivatedSockets::take();
     init_logging(&config, matches!(mode, RunMode::Demo { .. }));
     let outcome = match control::start() {
@@ -104,21 +105,22 @@ fn run(config: Config, mode: RunMode) -> ExitCode {
         Err(error) => {
             let code = error.exit_code();
             tracing::error!("{error}");
-            // The log may be filtered or in JSON; whoever started it shall see why it ended.
+            // The log may be filtered or in JSON, so also print the error in plain text.
             let _ = writeln!(std::io::stderr(), "tidings: {}", escape(&error.to_string()));
             ExitCode::from(code)
         }
     }
 }
 
-/// Builds, serves, drains; true if nothing was cut.
+/// Builds the node, serves until shutdown, and drains. Returns `true` if the shutdown was requested
+/// and clean.
 async fn run_node(
     config: Config,
     mode: RunMode,
     activated: ActivatedSockets,
 ) -> Result<bool, StartError> {
     let mut stop = StopSignals::new().map_err(StartError::Thread)?;
-    // From here on it does not end the process.
+    // From here on, SIGHUP no longer terminates the process.
     let hangup = signal(SignalKind::hangup()).map_err(StartError::Thread)?;
     let (served, demo) = match mode {
         RunMode::Serve { file } => (Some(file), None),
@@ -170,7 +172,7 @@ async fn run_node(
         };
         gateway.spawn(reloader.run(hangup, reloads));
     }
-    // Cancel-safe: a node that is to stop joins no more.
+    // Cancel-safe: a node that is shutting down no longer needs to join.
     let joined = tokio::select! {
         joined = joining::wait(&gateway, &mut public) => Ok(joined.map_err(StartError::Thread)?),
         cause = shutdown::wait_for_shutdown(&mut stop, gateway.node()) => Err(cause),
@@ -198,7 +200,7 @@ async fn run_node(
     }
     gateway.node().certificate.warn_if_invalid();
     spawn_change_streams(&config, &gateway);
-    // The CA comes to the public listener.
+    // Started only now, because the CA validates through the public listener.
     if let Some(acme) = gateway.node().acme.clone() {
         gateway.spawn(acme.run(gateway.node().certificate.clone()));
     }
@@ -230,7 +232,7 @@ async fn run_node(
     }
 }
 
-/// What is said of a data folder in which something cannot be done.
+/// Returns a function that wraps an I/O error in the data directory.
 fn data_dir_error(dir: &Path) -> impl Fn(io::Error) -> StartError {
     move |source| StartError::DataDir {
         dir: dir.to_owned(),
@@ -238,7 +240,7 @@ fn data_dir_error(dir: &Path) -> impl Fn(io::Error) -> StartError {
     }
 }
 
-/// Reads changes in MongoDB that are to become events.
+/// Starts a task for each configured MongoDB change stream.
 fn spawn_change_streams(config: &Config, gateway: &Gateway) {
     let node = gateway.node();
     let Some(mongo) = &node.mongo else { return };
@@ -249,7 +251,7 @@ fn spawn_change_streams(config: &Config, gateway: &Gateway) {
     }
 }
 
-/// The handler and public routes of the daemon.
+/// Builds the daemon's handler and public routes.
 async fn build_application(
     config: &Config,
     foundation: AppDependencies,
@@ -325,7 +327,7 @@ async fn build_application(
     ))
 }
 
-/// A handler with the admin UI's namespace beside its own, if there is to be one.
+/// Wraps `handler` with the Admin UI namespace, if that is enabled.
 fn with_admin_ui(
     config: &Config,
     handler: Arc<dyn Handler>,
@@ -351,14 +353,14 @@ fn with_admin_ui(
     (Arc::new(admin_ui), Some(watch))
 }
 
-/// Everything that listens, bound before the node is ready.
+/// All listeners, bound before the node reports ready.
 struct Listeners {
     public: Vec<TcpListener>,
     private: Vec<TcpListener>,
     redis: Option<TcpListener>,
     quic: Option<WebTransport>,
     admin: UnixListener,
-    /// The certificate of the private listener, if it shows one.
+    /// Certificate of the private listener, if it uses TLS.
     tls: Option<Reloadable<ServerCert>>,
     listening: ListenAddresses,
 }
@@ -412,7 +414,7 @@ async fn bind(
     })
 }
 
-/// The sockets that were handed over, or else one that is bound.
+/// Returns the sockets inherited from systemd, or else binds `address`.
 async fn inherit_or_bind(
     key: &'static str,
     address: SocketAddr,
@@ -429,7 +431,7 @@ async fn inherit_or_bind(
     })
 }
 
-/// The socket that was handed over for WebTransport, or else one that is bound.
+/// Starts WebTransport on the socket inherited from systemd, or else on `address`.
 async fn bind_quic(
     address: SocketAddr,
     activated: Option<UdpSocket>,
@@ -446,7 +448,7 @@ async fn bind_quic(
     quic.await.map_err(error)
 }
 
-/// The admin socket: whoever may open the data folder's socket may administer the node.
+/// Binds the admin socket. File permissions are its only access control.
 fn bind_admin(config: &Config) -> Result<UnixListener, StartError> {
     use std::os::unix::fs::PermissionsExt;
     let path = config.node.admin_socket();
@@ -454,7 +456,7 @@ fn bind_admin(config: &Config) -> Result<UnixListener, StartError> {
         path: path.clone(),
         source,
     };
-    // The store's lock says that no other daemon serves this folder: the file is a leftover.
+    // The store's lock guarantees that no other daemon uses this directory, so the file is stale.
     ignore_not_found(std::fs::remove_file(&path)).map_err(error)?;
     let listener = UnixListener::bind(&path).map_err(error)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).map_err(error)?;
@@ -462,7 +464,7 @@ fn bind_admin(config: &Config) -> Result<UnixListener, StartError> {
 }
 
 impl Listeners {
-    /// Serves operators, and returns what clients and emitters will connect to.
+    /// Starts the private API and the admin socket. Returns the public, Redis and QUIC listeners.
     fn serve_private(
         self,
         gateway: &Gateway,
@@ -480,7 +482,7 @@ impl Listeners {
     }
 }
 
-/// SIGTERM and SIGINT.
+/// Listeners for SIGTERM and SIGINT.
 struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
@@ -495,7 +497,7 @@ impl StopSignals {
     }
 
     async fn recv(&mut self) {
-        // Both are cancel-safe.
+        // Both branches are cancel-safe.
         tokio::select! {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
@@ -503,7 +505,7 @@ impl StopSignals {
     }
 }
 
-/// Says where the node listens: to the log, to systemd, and in the data folder.
+/// Reports readiness and the bound addresses to the log, the data directory and systemd.
 fn announce_ready(
     config: &Config,
     listening: &ListenAddresses,
@@ -532,11 +534,11 @@ fn announce_ready(
 }
 
 fn notify_systemd(states: &[sd_notify::NotifyState<'_>]) {
-    // Without systemd there is nobody to tell.
+    // Errors are ignored: the process may not be running under systemd.
     let _ = sd_notify::notify(states);
 }
 
-/// Sets the log up: standard error, filtered as configured.
+/// Sets up logging to standard error with the configured level and format.
 fn init_logging(config: &Config, demo: bool) {
     use tracing_subscriber::{fmt, layer::SubscriberExt, registry, util::SubscriberInitExt};
     let level = if demo && config.log.level == "info" {
@@ -551,6 +553,6 @@ fn init_logging(config: &Config, demo: bool) {
         LogFormat::Text => log.with(lines.with_ansi(false)).try_init(),
         LogFormat::Json => log.with(lines.json()).try_init(),
     };
-    // A test may have set up its own.
+    // A test may have installed its own subscriber.
     drop(started);
 }

@@ -1,8 +1,8 @@
-//! The `tidings` program: arguments → run → exit code. All else is in the library.
+//! Entry point of the `tidings` binary. All logic is in the library.
 
 use std::process::ExitCode;
 
-/// musl's own is slow.
+/// musl's own allocator is slow.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,5 +1,8 @@
-//! A whole node: its data plane and switchboard ([`Local`]), the way to the others, and what stands
-//! beside them. For what operators see and do, and for the wiring; each other part takes what it needs.
+//! A complete node: the data plane and hub ([`LocalNode`]), the relay to other nodes, and
+//! supporting services.
+//!
+//! Used by the operator APIs and by the wiring. Other components receive only the parts that they
+//! need.
 
 use std::{
     net::SocketAddr,
@@ -21,52 +24,53 @@ use crate::{
 
 pub use crate::shard::context::Phase;
 
-/// One node.
+/// Shared state of a running node.
 pub struct Node {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) relay: Arc<Relay>,
-    /// The MongoDB that an application shares, if there is one.
+    /// The application's MongoDB, if configured.
     pub(crate) mongo: Option<Mongo>,
-    /// The logins that it keeps there.
+    /// Sessions that the application stores in that MongoDB.
     pub(crate) mongo_sessions: Option<MongoSessionCache>,
-    /// The certificate that clients are shown.
+    /// TLS certificate presented to clients.
     pub(crate) certificate: Arc<Certificate>,
-    /// Gets it from a CA, if it comes from one.
+    /// ACME client that obtains the certificate, if configured.
     pub(crate) acme: Option<Acme>,
-    /// URLs of an application that are told of clients.
+    /// The application's webhooks.
     pub(crate) hooks: Hooks,
-    /// Where clients reach it, once they do.
+    /// Address of the public listener, set once it accepts clients.
     pub(crate) public_addr: OnceLock<SocketAddr>,
-    /// What was done with each stream of the configuration.
+    /// Metrics of each configured MongoDB change stream.
     pub(crate) streams: Vec<Arc<StreamMetrics>>,
-    /// The latest findings about the cluster, for health checks that must not wait.
+    /// Latest sample of the cluster's health, so that health checks need not wait.
     pub(crate) cluster_health: ClusterHealth,
 }
 
-/// Faults of the cluster as one node sees them.
+/// Cluster faults as seen by this node.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterHealth {
     /// Fewer nodes than a quorum are alive.
     pub(crate) has_no_quorum: AtomicBool,
-    /// Recoverable events have not been kept for some seconds.
+    /// Recoverable events have not been committed by a quorum for several seconds.
     pub(crate) is_not_committing: AtomicBool,
-    /// A live peer has lacked a link for some seconds.
+    /// A live peer has had no link for several seconds.
     pub(crate) has_unlinked_peer: AtomicBool,
 }
 
 impl Node {
-    /// The switchboard.
+    /// Returns the hub, which routes emits to the shards.
     pub fn hub(&self) -> &Hub {
         &self.local.hub
     }
 
-    /// The way to the other nodes, and to the whole cluster's sockets and rooms.
+    /// Returns the relay, which reaches other nodes and queries sockets and rooms across the
+    /// cluster.
     pub fn relay(&self) -> &Arc<Relay> {
         &self.relay
     }
 }
 
-/// See [`Local`].
+/// Gives direct access to the node-local state in [`LocalNode`].
 impl Deref for Node {
     type Target = LocalNode;
 

@@ -1,13 +1,13 @@
-//! Redis' protocol, for programs that emit through Redis: `REDIS_URL` leads here, and what they publish goes
-//! to this node's clients. `docs/emitters.md` says who is understood.
+//! A Redis-compatible port for Socket.IO emitters. An emitter's `REDIS_URL` points here, and what
+//! it publishes is delivered to clients. `docs/emitters.md` lists the supported emitters.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `client` | one connection |
-//! | `resp` | PURE: commands and answers as bytes |
-//! | `commands` | PURE: what clients say when they connect |
-//! | `pack` | PURE: MessagePack, and the JSON that it stands for |
-//! | `published` | PURE: what emitters publish, and what is to be done |
+//! | `client` | serves one connection |
+//! | `resp` | PURE: the RESP wire format |
+//! | `commands` | PURE: parsing of the supported Redis commands |
+//! | `message_pack` | PURE: conversion of MessagePack to JSON |
+//! | `emitter_message` | PURE: parsing of the messages that emitters publish |
 
 mod client;
 mod commands;
@@ -39,19 +39,19 @@ use crate::{
 use client::{Client, MAX_CONCURRENT_LARGE_COMMANDS};
 use resp::Reply;
 
-/// How often a silent client is asked for a sign of life, by TCP.
+/// Idle time before TCP keepalive probes are sent.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// What could not be done, as the log is told: emitters do not look at answers, and some let their program
-/// end with one that is an error. Whoever floods the port shall not flood the log.
+/// Throttled log of failed publishes. They are logged rather than returned as errors, because
+/// emitters ignore replies, and some crash on an error reply.
 #[derive(Default)]
 struct PublishErrorLog(Mutex<(Option<Instant>, u64)>);
 
 impl PublishErrorLog {
-    /// Says why, at most once a second; the answer to the emitter.
+    /// Logs a failure, at most once a second, and returns the reply for the emitter.
     fn report(&self, reason: &str) -> Reply {
         const LOG_INTERVAL: Duration = Duration::from_secs(1);
-        /// It may name what was sent.
+        /// The reason may quote client input, so it is truncated.
         const MAX_REASON_BYTES: usize = 300;
         let mut state = lock(&self.0);
         let (last, others) = &mut *state;
@@ -70,20 +70,20 @@ impl PublishErrorLog {
     }
 }
 
-/// What emitters work on.
+/// State shared by all connections to the Redis port.
 pub(crate) struct RedisServer {
     keys: ApiKeys,
     local: Arc<LocalNode>,
     relay: Arc<Relay>,
-    /// Bytes in one event.
+    /// Maximum size of one event.
     max_event_bytes: usize,
-    /// For commands that are large.
+    /// Limits the number of large commands being read at once.
     large_command_permits: Semaphore,
     error_log: PublishErrorLog,
 }
 
 impl RedisServer {
-    /// Those who may send events of so many bytes.
+    /// Creates a server that accepts events of up to `max_event_bytes`.
     pub(crate) fn new(
         keys: ApiKeys,
         local: Arc<LocalNode>,
@@ -105,7 +105,8 @@ impl RedisServer {
         let accept = async || {
             let (stream, _) = listener.accept().await?;
             let _ = stream.set_nodelay(true);
-            // One whose machine has vanished would keep its place.
+            // Without keepalive, a peer whose machine vanished would hold its connection permit
+            // forever.
             let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE);
             let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
             Ok(stream)

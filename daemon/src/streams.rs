@@ -1,15 +1,15 @@
-//! Changes in an application's MongoDB that become events.
+//! Turns MongoDB change streams into events.
 //!
-//! Each stream of the configuration is read by one node of a cluster. Another takes over when that
-//! leaves or dies, and goes on where the document in MongoDB says: what was emitted and not written
-//! down is emitted again, with the same ids, by which it is known.
+//! Each configured stream is read by one node of the cluster, which holds a lease in MongoDB. On
+//! failover, another node resumes from the lease's checkpoint. Changes after the checkpoint are
+//! emitted again with the same ids, so they can be deduplicated.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `reader`, `reader/` | PURE: which node reads, and how far it has come |
-//! | `run` | carries that out: the document in MongoDB, the stream, the clock |
-//! | `pump` | from the stream to the rooms, in order |
-//! | `figures` | what health and metrics tell |
+//! | `reader`, `reader/` | PURE: lease and checkpoint state machine |
+//! | `run` | drives the state machine against MongoDB and the clock |
+//! | `pump` | emits a stream's changes in order |
+//! | `metrics` | counters for health checks and metrics |
 
 mod metrics;
 mod pump;

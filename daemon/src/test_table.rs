@@ -1,6 +1,7 @@
-//! Tables of cases for tests, as text: rustfmt would give each part of a long case its own line.
+//! Text tables for table-driven tests. Unlike arrays of tuples, rustfmt leaves them one case per
+//! line.
 
-/// The cases, each on a line with ` => ` between its two sides.
+/// Splits each non-empty line of `table` at ` => ` into an input and an expected value.
 pub(crate) fn cases(table: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = table.lines().filter(|line| !line.trim().is_empty());
     lines.map(|line| {

@@ -1,4 +1,4 @@
-//! The program as people and scripts call it: what it prints and how it exits.
+//! End-to-end tests of the command line: output and exit codes.
 
 #![allow(
     clippy::unwrap_used,
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tidings_storage::{Session, Store, StoreConfig};
 
-/// Runs the program without any setting of the environment.
+/// Runs `tidings` with an empty environment.
 fn tidings(arguments: &[&str], input: &str) -> Output {
     tidings_with(arguments, input, &[])
 }
@@ -29,7 +29,7 @@ fn tidings_with(arguments: &[&str], input: &str, env: &[(&str, &str)]) -> Output
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // A program that refuses its arguments does not read.
+    // The program exits without reading if its arguments are invalid.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     child.wait_with_output().unwrap()
 }
@@ -46,7 +46,7 @@ fn stderr(output: &Output) -> &str {
     std::str::from_utf8(&output.stderr).unwrap()
 }
 
-/// What a command prints that must succeed.
+/// Runs a command that must succeed and returns its standard output.
 fn run_ok(arguments: &[&str], input: &str) -> String {
     let output = tidings(arguments, input);
     assert_eq!(exit_code(&output), 0, "{arguments:?}: {}", stderr(&output));
@@ -184,7 +184,7 @@ fn broken_pipe_is_not_an_error() {
     assert_eq!(child.wait().unwrap().code(), Some(0));
 }
 
-/// The same story whether a daemon runs or not.
+/// Runs account commands that must behave the same with and without a running daemon.
 fn exercise_account_commands(data_dir: &str) {
     let run = |line: &str, input: &str| {
         let words = line.split(' ').map(|word| word.replace('+', " "));
@@ -277,7 +277,7 @@ fn unreachable_node_exits_69() {
         "a wrong path must not become an empty node"
     );
 
-    // A daemon that takes the call and dies.
+    // Simulate a daemon that accepts the connection and then dies.
     let socket = dir.path().join("tidings.sock");
     let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
     let dies = std::thread::spawn(move || drop(listener.accept().unwrap()));
@@ -314,7 +314,7 @@ async fn create_sessions(data_dir: &Path, count: usize) {
     store.close().await.unwrap();
 }
 
-/// A node with this data folder.
+/// A running node, killed on drop.
 struct Daemon(Child);
 
 impl Daemon {

@@ -1,12 +1,12 @@
-//! The house stands: each module uses only those before it in the table of `src/lib.rs`.
+//! Checks the layering: each module may use only those listed before it in `src/lib.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The folders of the crates that the house consists of.
+/// Source directories of the daemon's crates.
 const SOURCE_DIRS: [&str; 4] = ["base/src", "config/src", "plane/src", "src"];
 
-/// The modules from the ground up.
+/// Returns the module names from the table in `src/lib.rs`, lowest layer first.
 fn layer_order() -> Vec<String> {
     let lib = fs::read_to_string(crate_path("src/lib.rs")).expect("the sources can be read");
     let rows = lib.lines().filter_map(|line| line.strip_prefix("//! | `"));
@@ -30,7 +30,7 @@ fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// The modules that a text names by `crate::`, in a `use` or in between.
+/// Returns the top-level modules that `text` refers to with `crate::`, in imports or inline.
 fn used_modules(text: &str) -> Vec<String> {
     let is_code = |line: &&str| !line.trim_start().starts_with("//");
     let code: Vec<&str> = text.lines().filter(is_code).collect();
@@ -39,7 +39,7 @@ fn used_modules(text: &str) -> Vec<String> {
     paths.flat_map(first_path_segments).collect()
 }
 
-/// The first name of a path, or of each in a group.
+/// Returns the first segment of a path, or of each path in a `{…}` group.
 fn first_path_segments(paths: &str) -> Vec<String> {
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let Some(group) = paths.strip_prefix('{') else {
@@ -84,7 +84,7 @@ fn modules_depend_only_on_lower_layers() {
                 .to_str()
                 .unwrap();
             let module = match first.trim_end_matches(".rs") {
-                // The root of a crate names its modules.
+                // A crate root declares all of its modules.
                 "lib" | "main" => continue,
                 _ if dir.starts_with("config") => "config",
                 module => module,

@@ -1,20 +1,20 @@
-//! Backup: a whole store as one file, and a store made of such a file.
+//! Backup of a whole store to one file, and restore from such a file.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `format` | PURE: what the file is made of, written piece by piece |
-//! | `decode` | the same, read and checked piece by piece |
-//! | `changed_rows` | which rows were written since a backup began |
-//! | `scan` | what the storage thread reads for a backup |
-//! | `take` | a backup of a store that runs |
-//! | `restore` | a store from a backup |
+//! | `format` | PURE: the file format and its incremental encoder |
+//! | `decode` | incremental decoding and verification |
+//! | `scan` | the reads that the storage thread does for a backup |
+//! | `online` | backup of a running store |
+//! | `restore` | creates a store from a backup |
 //!
-//! A backup is the store as it was at one moment, its last: the rows are read a few at a time between
-//! other calls, and what is written meanwhile is noted, read again, and put behind them, where it
-//! counts. The last of these pieces is read in one call, together with the files beside sled.
+//! A backup is a consistent snapshot as of the moment at which it finishes. Rows are read in small
+//! batches between other calls. Rows written meanwhile are tracked (`embedded::changed_rows`), read
+//! again and appended, where they override the earlier copies. The last batch is read in one call,
+//! together with the side files.
 //!
-//! **Invariant:** a backup holds all that the store does, but nothing is taken up from it that others
-//! could have been promised more of since: see [`restore`].
+//! **Invariant:** a backup contains everything in the store, but a restore skips any state that the
+//! node may have advanced, and made promises about, since: see [`restore`].
 
 mod decode;
 mod format;

@@ -1,17 +1,17 @@
-//! The bytes of rows: a version byte, then integers (big-endian) and length-prefixed strings.
+//! Row encoding: a version byte, then big-endian integers and length-prefixed strings.
 
 use crate::error::StoreError;
 
-/// Longest key that a caller may give.
+/// Maximum length of a caller's key.
 pub(crate) const MAX_KEY_BYTES: usize = 4 * 1024;
 
-/// Longest value that a caller may give. sled writes larger ones to a file each.
+/// Maximum length of a caller's value. sled would write each larger one to a file of its own.
 pub(crate) const MAX_VALUE_BYTES: usize = 16 * 1024 * 1024;
 
-/// The version that every value written by this program starts with.
+/// Version byte at the start of every value.
 const VERSION: u8 = 1;
 
-/// Builds a value.
+/// Encodes a row's value.
 pub(crate) struct RowWriter(Vec<u8>);
 
 impl RowWriter {
@@ -24,12 +24,12 @@ impl RowWriter {
         self
     }
 
-    /// A string that something follows.
+    /// Appends a length-prefixed string.
     pub(crate) fn string(self, value: &str) -> Self {
         self.bytes(value.as_bytes())
     }
 
-    /// Bytes that something follows.
+    /// Appends length-prefixed bytes.
     pub(crate) fn bytes(mut self, value: &[u8]) -> Self {
         let len = u32::try_from(value.len()).expect("a checked length is below MAX_VALUE");
         self.0.extend_from_slice(&len.to_be_bytes());
@@ -37,7 +37,7 @@ impl RowWriter {
         self
     }
 
-    /// The last field, which needs no length.
+    /// Appends the last field, without a length prefix, and returns the value.
     pub(crate) fn rest(mut self, value: &[u8]) -> Vec<u8> {
         self.0.extend_from_slice(value);
         self.0
@@ -48,14 +48,14 @@ impl RowWriter {
     }
 }
 
-/// Takes a value apart. Every method fails rather than read past the end.
+/// Decodes a row's value. Every method fails rather than read past the end.
 pub(crate) struct RowReader<'a> {
     tree: &'static str,
     remaining: &'a [u8],
 }
 
 impl<'a> RowReader<'a> {
-    /// `tree` is only for the message.
+    /// Checks the version byte. `tree` names the table in error messages.
     pub(crate) fn new(tree: &'static str, bytes: &'a [u8]) -> Result<Self, StoreError> {
         match bytes.split_first() {
             Some((&VERSION, remaining)) => Ok(Self { tree, remaining }),
@@ -87,7 +87,7 @@ impl<'a> RowReader<'a> {
         Ok(u32::from_be_bytes(bytes) as usize)
     }
 
-    /// What [`Writer::bytes`] wrote.
+    /// Reads a field written by [`RowWriter::bytes`].
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], StoreError> {
         let len = self.length()?;
         self.take(len)
@@ -106,7 +106,7 @@ impl<'a> RowReader<'a> {
         self.remaining
     }
 
-    /// Ends a value whose last field has a length of its own.
+    /// Checks that no bytes remain.
     pub(crate) fn expect_end(self) -> Result<(), StoreError> {
         if self.remaining.is_empty() {
             return Ok(());
@@ -118,7 +118,7 @@ impl<'a> RowReader<'a> {
     }
 }
 
-/// A key or value as the string that it was stored as.
+/// Decodes a stored key or value as UTF-8.
 pub(crate) fn decode_string(tree: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| corrupt_row(tree, "it is not UTF-8".to_owned()))
 }
@@ -127,12 +127,12 @@ pub(crate) fn corrupt_row(tree: &'static str, detail: String) -> StoreError {
     StoreError::CorruptRow { tree, detail }
 }
 
-/// Refuses what is too long before anything is queued.
+/// Rejects an oversized key before the call is queued.
 pub(crate) fn check_key(what: &'static str, key: &[u8]) -> Result<(), StoreError> {
     check_length(what, key.len(), MAX_KEY_BYTES)
 }
 
-/// As [`check_key`], for values.
+/// Rejects an oversized value before the call is queued.
 pub(crate) fn check_value(what: &'static str, value: &[u8]) -> Result<(), StoreError> {
     check_length(what, value.len(), MAX_VALUE_BYTES)
 }

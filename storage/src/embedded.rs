@@ -1,34 +1,35 @@
-//! The tables: what each holds, and the only code that knows how.
+//! The store's tables and their row formats.
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `sessions` | session id | expiry envelope: session |
-//! | `revocations` | `s`, session id or `u`, user | expiry envelope: what ended it, and when |
-//! | `shared_sessions` | `_id` of the document | expiry envelope: a session of MongoDB's, as last read |
-//! | `stays`, `counters` | the caller's | expiry envelope: the caller's |
-//! | `users`, `admins` | name | how they log in |
+//! | `revocations` | `s` + session id, or `u` + user | expiry envelope: revocation |
+//! | `mongo_sessions` | `_id` of the document | expiry envelope: cached MongoDB session |
+//! | `stays` (connection records), `counters` | opaque | expiry envelope: opaque |
+//! | `users`, `admins` | name | password hash |
 //! | `keys` | id | API key |
 //! | `cookie_secrets` | fingerprint | a generated secret that signs cookies |
-//! | `versions` | number of a table, key | when a user, admin or key was last changed or deleted |
-//! | `meta` | the caller's | the caller's |
-//! | `store` | `format` | the format of all of these |
-//! | `log` | slot, sequence number | entry |
-//! | `log_state` | the caller's | the caller's |
+//! | `versions` | table id, key | time of the last change or deletion of a user, admin or key |
+//! | `meta` | opaque | opaque |
+//! | `store` | `format` | the store's format version |
+//! | `log` | slot, sequence number | history entry |
+//! | `log_state` | opaque | opaque |
 //!
-//! The last two are the history, a [journal](crate::journal). All others are in memory, and behind it in sled:
+//! The last two are the room history, which is a [journal](crate::journal). All others live in memory
+//! and are persisted in sled:
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `kinds` | the kinds of rows |
-//! | `table` | one table in memory |
-//! | `runs` | PURE: which rows share one of sled's |
-//! | `digests` | PURE: summaries of the replicated tables |
-//! | `accounts`, `replication` | the rules by which a peer's rows are merged |
-//! | `persisted` | the tables, and what of them is still to be written |
-//! | `writer` | the thread that writes to sled, and why it must be one |
-//! | `trees` | all of this, as the storage thread has it |
+//! | `kinds` | the list of tables |
+//! | `table` | one in-memory table with its indexes |
+//! | `row_chunks` | PURE: packs adjacent rows into one sled row |
+//! | `digests` | PURE: digests of the replicated tables |
+//! | `accounts`, `replication` | rules for merging a peer's rows |
+//! | `persisted` | the in-memory tables and their dirty chunks |
+//! | `writer` | the only thread that writes to sled |
+//! | `trees` | all open tables, as owned by the storage thread |
 //!
-//! Every value starts with a byte that says its version.
+//! Every value starts with a version byte.
 
 pub(crate) mod accounts;
 pub(crate) mod changed_rows;
@@ -53,7 +54,7 @@ pub(crate) mod trees;
 pub(crate) mod users;
 pub(crate) mod writer;
 
-/// What is kept by a key of its own.
+/// A value that contains its own key.
 pub(crate) trait Keyed: Clone {
     fn key(&self) -> &str;
 }

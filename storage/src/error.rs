@@ -1,10 +1,10 @@
-//! Errors of this crate: a store that does not open, and a call that is not done.
+//! Errors from opening a store and from calls to it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Why a store did not open. Unless a variant says otherwise the folder is as it was found.
+/// Error opening a store. Unless a variant says otherwise, the directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process, or another handle in this one, has the store open.
@@ -13,34 +13,34 @@ pub enum OpenError {
         .holder.map(|pid| format!(" by process {pid}")).unwrap_or_default()
     )]
     Locked {
-        /// The file whose lock is held elsewhere.
+        /// The lock file.
         file: PathBuf,
-        /// The process that wrote its id there, if it could be read.
+        /// Id of the process that holds the lock, if it could be read.
         holder: Option<u32>,
     },
 
-    /// The store is damaged and could not be rebuilt. A copy was kept before anything was tried;
-    /// the folder itself may have lost its sled snapshot, which sled rebuilds from its log.
+    /// The store is corrupt and could not be rebuilt. A copy was saved before any repair; the
+    /// directory itself may have lost its sled snapshot, which sled rebuilds from its log.
     #[error(
         "the store in {path} is damaged ({detail}); {attempted}; a copy of it as it was found is in \
          {copy_path}; restore a backup into an empty data folder, or move {path} away to begin empty"
     )]
     Corrupt {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
-        /// What was found.
+        /// Description of the corruption.
         detail: String,
-        /// What was tried.
+        /// Description of the attempted repair.
         attempted: String,
-        /// Where the copy is.
+        /// Path of the saved copy.
         copy_path: PathBuf,
     },
 
-    /// sled did not come up in time. Nothing was concluded from that: a slow disk looks the same.
-    /// The opening thread, and the lock with it, stay until the process ends.
+    /// sled did not open in time. This does not imply corruption, as a slow disk looks the same.
+    /// The opening thread keeps the lock until the process exits.
     #[error("opening the store in {path} took longer than {after:?}")]
     TimedOut {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// The deadline that passed.
         after: Duration,
@@ -52,23 +52,23 @@ pub enum OpenError {
          run the newer tidings that wrote it"
     )]
     UnsupportedFormat {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
-        /// The format it has.
+        /// The store's format version.
         found: String,
         /// The newest format that this program reads.
         supported: u32,
     },
 
-    /// The disk is too full to keep a copy of the damaged store, so nothing was tried.
+    /// The store is corrupt and the disk is too full to save a copy, so no repair was attempted.
     #[error(
         "the store in {path} is damaged ({detail}) and a copy of it needs {needed} bytes where \
          {free} are free: make room and start again, nothing was changed"
     )]
     DiskFull {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
-        /// What was found.
+        /// Description of the corruption.
         detail: String,
         /// Bytes that the copy needs, with the reserve that must stay free.
         needed: u64,
@@ -76,22 +76,22 @@ pub enum OpenError {
         free: u64,
     },
 
-    /// The operating system refused. What was being done is in `what`.
+    /// A file system operation failed.
     #[error("cannot {operation} {path}: {source}")]
     Io {
-        /// What was being done, as a verb.
+        /// The operation, as a verb phrase.
         operation: &'static str,
-        /// To which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }
 
-/// Why a call was not done. Nothing is retried here.
+/// Error of a call to the store. The store never retries.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The disk is nearly full, so the write was refused before sled saw it. Nothing changed.
+    /// The disk is nearly full, so the write was rejected before it reached sled. Nothing changed.
     #[error("disk nearly full: {free} bytes free, {needed} must stay free")]
     DiskFull {
         /// Bytes that are free.
@@ -100,45 +100,47 @@ pub enum StoreError {
         needed: u64,
     },
 
-    /// A key or value is longer than the store takes. Nothing changed.
+    /// A key or value exceeds the size limit. Nothing changed.
     #[error("{what} has {len} bytes, at most {max} are allowed")]
     TooLong {
-        /// Which one.
+        /// Name of the oversized item.
         what: &'static str,
-        /// How long it is.
+        /// Actual length.
         len: usize,
-        /// How long it may be.
+        /// Maximum length.
         max: usize,
     },
 
-    /// A stored row cannot be read. Nothing changed; other rows are not affected.
+    /// A stored row cannot be decoded. Nothing changed, and other rows are not affected.
     #[error("a row of {tree} cannot be read: {detail}")]
     CorruptRow {
-        /// The tree or file that holds it.
+        /// The table or file that holds the row.
         tree: &'static str,
-        /// What is wrong with it.
+        /// Description of the corruption.
         detail: String,
     },
 
-    /// sled failed. Whether this write is kept is unknown, and every later call fails the same way
-    /// until the process is started again.
+    /// The store has failed. The write may or may not be persisted, and every later call fails the
+    /// same way until the process restarts.
     #[error("storage failed: {reason}")]
     Failed {
-        /// What sled said.
+        /// The underlying error message.
         reason: String,
     },
 
-    /// Another backup is being taken. Nothing changed.
+    /// Another backup is in progress. Nothing changed.
     #[error("another backup is being taken")]
     BackupInProgress,
 
-    /// The storage thread has not moved for several seconds, or a write that must last waits for the disk. A call
-    /// that was queued may still be applied later; one made while storage is stuck is refused, and
-    /// changes nothing unless it removes something.
+    /// The storage thread has made no progress for several seconds, or a durable write is blocked
+    /// on the disk.
+    ///
+    /// A call that was already queued may still be applied later. A call made during the stall is
+    /// rejected, and changes nothing unless it is a removal.
     #[error("storage is stuck")]
     Stalled,
 
-    /// The store was closed before the call was taken up. Nothing changed.
+    /// The store was closed before the call started. Nothing changed.
     #[error("the store is closed")]
     Closed,
 }
@@ -149,7 +151,7 @@ impl StoreError {
         Self::Failed { reason }
     }
 
-    /// Why the store failed, if this is why.
+    /// Returns the error message, without the prefix that `Failed` adds.
     pub(crate) fn reason(self) -> String {
         match self {
             Self::Failed { reason } => reason,
@@ -161,7 +163,7 @@ impl StoreError {
 impl From<sled::Error> for StoreError {
     fn from(error: sled::Error) -> Self {
         let reason = match error {
-            // sled's own text ends in the debug form of nothing.
+            // sled's own message would end in a meaningless `Debug` value.
             sled::Error::Corruption { at: None, .. } => "sled found corrupted data".to_owned(),
             sled::Error::Corruption { at: Some(at), .. } => {
                 format!("sled found corrupted data at {at:?}")
@@ -172,14 +174,14 @@ impl From<sled::Error> for StoreError {
     }
 }
 
-/// A read or write of the store's own that the system refused: what of it is on the disk nobody can say.
+/// An I/O error fails the store, because the state on disk is then unknown.
 impl From<std::io::Error> for StoreError {
     fn from(error: std::io::Error) -> Self {
         StoreError::failed(error)
     }
 }
 
-/// Does something whose panic must not take its thread along.
+/// Runs `work`, and converts a panic into an error so that the thread survives.
 pub(crate) fn catch_panic<T, E: From<StoreError>>(
     work: impl FnOnce() -> Result<T, E>,
 ) -> Result<T, E> {
@@ -187,7 +189,7 @@ pub(crate) fn catch_panic<T, E: From<StoreError>>(
     outcome.unwrap_or_else(|panic| Err(panic_to_error(&*panic).into()))
 }
 
-/// What a caught panic said.
+/// Converts a panic payload into `StoreError::Failed`.
 fn panic_to_error(panic: &(dyn std::any::Any + Send)) -> StoreError {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());

@@ -1,6 +1,8 @@
-//! The small files beside sled. sled's flush does not fsync, so what must survive a power cut the
-//! moment it is answered is written here: to a new file, fsynced, renamed over the old one, and the
-//! folder fsynced.
+//! The store's directory layout, and its small side files.
+//!
+//! sled's flush does not fsync, so data that must survive a power loss as soon as the call returns
+//! goes into side files. Each is replaced atomically: write a new file, fsync it, rename it over
+//! the old one, and fsync the directory.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,14 +11,15 @@ use std::path::{Path, PathBuf};
 
 use crate::{codec::corrupt_row, error::StoreError};
 
-/// Where things are inside a store's folder.
+/// Paths of the files in a store's directory.
 #[derive(Debug, Clone)]
 pub(crate) struct StorePaths {
     pub(crate) root: PathBuf,
 }
 
 impl StorePaths {
-    /// Absolute and without a slash at its end, so that there is a parent and a name to add to.
+    /// Makes `root` absolute and strips any trailing slash, so that it has a parent and a name to
+    /// derive siblings from.
     pub(crate) fn new(root: &Path) -> io::Result<Self> {
         let root = std::path::absolute(root)?.components().collect();
         Ok(StorePaths { root })
@@ -26,12 +29,12 @@ impl StorePaths {
         self.root.join("sled")
     }
 
-    /// sled's log, the one file it cannot do without.
+    /// Path of sled's log, the only sled file that cannot be regenerated.
     pub(crate) fn sled_log(&self) -> PathBuf {
         self.root.join("sled/db")
     }
 
-    /// The journal of recoverable rooms.
+    /// Path of the history journal's directory.
     pub(crate) fn history(&self) -> PathBuf {
         self.root.join("history")
     }
@@ -48,7 +51,7 @@ impl StorePaths {
         self.root.join("damaged")
     }
 
-    /// Where a store of an earlier format is written anew, and its name once it is whole.
+    /// Directory in which an old store is migrated. It is renamed to `upgraded` once complete.
     pub(crate) fn upgrading(&self) -> PathBuf {
         self.root.join("upgrading")
     }
@@ -57,36 +60,36 @@ impl StorePaths {
         self.root.join("upgraded")
     }
 
-    /// Where a restore writes until the store is whole.
+    /// Staging directory of a restore.
     pub(crate) fn restoring(&self) -> PathBuf {
         self.sibling(".restoring")
     }
 
-    /// What lies beside the folder, with this ending to its name.
+    /// Returns the store's path with `suffix` appended to its name.
     pub(crate) fn sibling(&self, suffix: &str) -> PathBuf {
         let mut name = self.root.as_os_str().to_owned();
         name.push(suffix);
         PathBuf::from(name)
     }
 
-    /// Present from a start after which rows may be missing until a slot table takes account of it,
-    /// however many starts lie between.
+    /// Path of the marker that rows may have been lost. It stays across restarts until a slot table
+    /// that accounts for the loss is written.
     pub(crate) fn possible_loss_marker(&self) -> PathBuf {
         self.root.join("unproved")
     }
 }
 
-/// What is known of the last run, in `state`.
+/// How the last run ended, as recorded in the file `state`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RunState {
     /// Kernel boot id under which the store was last opened; empty if it could not be read.
     pub(crate) boot_id: String,
-    /// Whether it was closed after that.
+    /// Whether the store was then closed cleanly.
     pub(crate) clean: bool,
 }
 
 impl RunState {
-    /// `None` if there is no such file or it does not read as one: then nothing is claimed.
+    /// Reads the state. Returns `None` if the file is missing or malformed.
     pub(crate) fn read(paths: &StorePaths) -> Option<RunState> {
         Self::parse(&fs::read_to_string(paths.state()).ok()?)
     }
@@ -99,7 +102,7 @@ impl RunState {
         })
     }
 
-    /// Notes that this run of the machine has the store open, or has closed it.
+    /// Records the current boot id, and whether the store is open or closed cleanly.
     pub(crate) fn write(paths: &StorePaths, clean: bool) -> io::Result<()> {
         let status = if clean { "clean" } else { "open" };
         let text = format!("tidings-store 1\n{}\n{status}\n", boot_id());
@@ -107,16 +110,16 @@ impl RunState {
     }
 }
 
-/// Names this run of the machine; empty where the kernel does not say.
+/// Returns the kernel's boot id, or an empty string if it is unavailable.
 pub(crate) fn boot_id() -> String {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     id.trim().to_owned()
 }
 
-/// A small file that is written whole, with what shows later that it still is.
+/// A small file that is replaced atomically and protected by a checksum.
 pub(crate) struct ChecksummedFile {
     name: &'static str,
-    /// Begins it, so that a file of something else is not taken for it.
+    /// First bytes of the file, which identify its type.
     magic: &'static [u8; 8],
     description: &'static str,
 }
@@ -167,7 +170,8 @@ impl ChecksummedFile {
         Ok(content)
     }
 
-    /// The old file stays whole when a write fails, but whether the new one took its place is unknown.
+    /// Builds the error for a failed read or write. After a failed write the file is intact, but
+    /// may hold the old or the new content.
     fn io_error(&self, operation: &str, error: &io::Error) -> StoreError {
         StoreError::failed(format!(
             "cannot {operation} the {}: {error}",
@@ -176,14 +180,15 @@ impl ChecksummedFile {
     }
 }
 
-/// Writes the slot table. With it the log's owner has taken account of what the open report said.
+/// Writes the slot table and clears the possible-loss marker: the caller has now accounted for the
+/// `OpenReport`.
 pub(crate) fn write_slots(paths: &StorePaths, table: &[u8]) -> Result<(), StoreError> {
     SLOTS_FILE.write(paths, table)?;
     remove_durably(&paths.possible_loss_marker())
         .map_err(|error| SLOTS_FILE.io_error("write", &error))
 }
 
-/// Removes a file for good, if it is there.
+/// Removes a file, if it exists, and syncs its directory.
 pub(crate) fn remove_durably(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Ok(()) => sync_parent_dir(path),
@@ -192,15 +197,15 @@ pub(crate) fn remove_durably(path: &Path) -> io::Result<()> {
     }
 }
 
-/// FNV-1a, 64 bits: enough to notice a damaged disk, which is all it is for.
+/// Returns the 64-bit FNV-1a hash, which is enough to detect disk corruption.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
 }
 
-/// Puts `bytes` in the place of `path` so that after a power cut it holds the old or the new bytes
-/// whole, and after the return the new ones.
+/// Replaces `path` atomically. After a power loss it holds either the old or the new bytes, and
+/// always the new ones once this has returned.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
@@ -210,8 +215,8 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     sync_parent_dir(path)
 }
 
-/// Makes a folder, and those above it that are missing, for this user alone: it will hold session
-/// ids and password hashes. One that exists keeps the mode that its owner gave it.
+/// Creates a directory and its missing parents with mode 0700, as it will hold session ids and
+/// password hashes. An existing directory keeps its mode.
 pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
@@ -219,7 +224,6 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
         .create(path)
 }
 
-/// Removes a folder, if it is there.
 pub(crate) fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -227,12 +231,13 @@ pub(crate) fn remove_dir_if_exists(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes what was created, renamed or removed in a file's folder survive a power cut.
+/// Syncs the directory that contains `path`, so that creates, renames and removals in it survive a
+/// power loss.
 pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(path))?.sync_all()
 }
 
-/// Takes all files of a folder to the disk, and that they are there.
+/// Syncs all files in a directory, the directory itself, and its parent.
 pub(crate) fn sync_dir_contents(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -244,7 +249,7 @@ pub(crate) fn sync_dir_contents(dir: &Path) -> io::Result<()> {
     sync_parent_dir(dir)
 }
 
-/// Bytes that this process may still write to the disk that holds `path`.
+/// Returns the bytes available to this process on the file system that holds `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(path)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -279,7 +284,7 @@ mod tests {
         assert_eq!(SLOTS_FILE.read(&paths), Ok(None));
         write_slots(&paths, b"first").unwrap();
         write_slots(&paths, b"second").unwrap();
-        // One that was half written does not hide it.
+        // A partially written temporary file is ignored.
         fs::write(path.with_extension("new"), b"tdslo").unwrap();
         assert_eq!(SLOTS_FILE.read(&paths), Ok(Some(b"second".to_vec())));
 

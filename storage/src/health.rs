@@ -1,6 +1,5 @@
-//! Health of the storage thread, and of the one that writes to sled for it, as others may read it
-//! without asking: whether they move, whether the store failed, how much disk is left. Read by
-//! `Store::health` at any time, without waiting.
+//! Shared health state of the storage thread and the sled writer: heartbeats, failure, and free
+//! disk space. `Store::health` reads it at any time without blocking.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -8,30 +7,32 @@ use std::time::Duration;
 
 use crate::error::StoreError;
 
-/// How often the watcher looks at the pulse.
+/// Interval at which the watchdog samples the heartbeats.
 pub(crate) const WATCHDOG_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A storage thread that has not moved for this long is stuck.
+/// Time without a heartbeat after which the storage thread counts as stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same of the thread that writes to sled. It waits for the disk, which may be slow, and who reads does not
-/// wait for it.
+/// Time without a heartbeat after which the sled writer counts as stalled. It is longer, because
+/// the writer waits for a possibly slow disk, and reads do not depend on it.
 const WRITER_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Whether a thread moves.
+/// Liveness counter of one thread.
 #[derive(Default)]
 struct Heartbeat {
-    /// At least one in a second, even while there is no work.
+    /// Incremented at least once a second, even while the thread is idle.
     count: AtomicU64,
-    /// The steps at the watcher's last look, and how many looks since have found no other. Looks
-    /// are counted and not time: after a pause of the whole process, or of its machine, a clock
-    /// would say that the thread has been still for as long.
+    /// The count at the watchdog's last sample; `stalled_samples` is the number of samples since it
+    /// changed.
+    ///
+    /// Samples are counted instead of time, so that a suspended process or machine does not look
+    /// like a stalled thread.
     last_sampled: AtomicU64,
     stalled_samples: AtomicU64,
 }
 
 impl Heartbeat {
-    /// Only the thread itself says so.
+    /// Records a heartbeat. Only the monitored thread may call this.
     fn increment(&self) {
         self.count.store(self.count.load(Relaxed) + 1, Relaxed);
     }
@@ -45,36 +46,37 @@ impl Heartbeat {
         }
     }
 
-    /// How long the thread has been in one step while the process ran, as of the last look.
+    /// Returns how long the thread has had no heartbeat while the process was running, as of the
+    /// last sample.
     fn stalled_for(&self) -> Duration {
         let samples = u32::try_from(self.stalled_samples.load(Relaxed));
         WATCHDOG_INTERVAL.saturating_mul(samples.unwrap_or(u32::MAX))
     }
 }
 
-/// Why the store does not do its work.
+/// Reason why the store is not working.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StorageFault<'a> {
-    /// It failed, which is for good; says why.
+    /// The store has failed permanently, for this reason.
     Failed(&'a str),
-    /// The storage thread has been in one step for so long: nobody is answered.
+    /// The storage thread has been stalled for this long, so no call completes.
     ThreadStalled(Duration),
-    /// The one that writes to sled has: who waits until something is kept is not answered.
+    /// The sled writer has been stalled for this long, so durable calls do not complete.
     WriterStalled(Duration),
 }
 
-/// Shared by the storage thread, the one that writes to sled, the watcher and every handle.
+/// Health state shared by the storage thread, the sled writer, the watchdog and all handles.
 pub(crate) struct StorageHealth {
     thread: Heartbeat,
     writer: Heartbeat,
-    /// Free bytes when last looked.
+    /// Free disk space at the last check.
     free_bytes: AtomicU64,
-    /// Free bytes below which writes are refused.
+    /// Free disk space below which writes are rejected.
     min_free_bytes: u64,
-    /// Calls applied and flushes made since the start.
+    /// Number of calls applied since startup.
     calls: AtomicU64,
     flushes: AtomicU64,
-    /// Why the store failed; set once, for good.
+    /// Reason for the store's failure. Set at most once.
     failure: OnceLock<String>,
 }
 
@@ -91,29 +93,29 @@ impl StorageHealth {
         }
     }
 
-    /// The storage thread moves, or has no work. Only that thread says so, again and again: it may hang
-    /// without work, too, while it looks at the disk, or if nobody can wake it.
+    /// Records a heartbeat of the storage thread; only that thread may call this. It is needed
+    /// while idle too, as the thread can also hang in a disk space check or miss a wakeup.
     pub(crate) fn heartbeat(&self) {
         self.thread.increment();
     }
 
-    /// The thread that writes to sled moves, or has no work. Only that thread says so.
+    /// Records a heartbeat of the sled writer; only that thread may call this.
     pub(crate) fn writer_heartbeat(&self) {
         self.writer.increment();
     }
 
-    /// Rises while the thread that writes to sled gets on.
+    /// Returns the sled writer's heartbeat count.
     pub(crate) fn writer_heartbeats(&self) -> u64 {
         self.writer.count.load(Relaxed)
     }
 
-    /// The watcher looks, every [`WATCH_EVERY`].
+    /// Samples both heartbeats. Called by the watchdog every [`WATCHDOG_INTERVAL`].
     pub(crate) fn sample(&self) {
         self.thread.sample();
         self.writer.sample();
     }
 
-    /// What is wrong, as of the last look.
+    /// Returns the current fault, if any, as of the last sample.
     pub(crate) fn fault(&self) -> Option<StorageFault<'_>> {
         if let Some(reason) = self.failure() {
             return Some(StorageFault::Failed(reason));
@@ -129,7 +131,7 @@ impl StorageHealth {
         self.free_bytes.store(free_bytes, Relaxed);
     }
 
-    /// Free bytes, and how many must stay free.
+    /// Returns the free bytes and the required minimum.
     pub(crate) fn disk_space(&self) -> (u64, u64) {
         (self.free_bytes.load(Relaxed), self.min_free_bytes)
     }
@@ -142,12 +144,12 @@ impl StorageHealth {
         self.flushes.fetch_add(1, Relaxed);
     }
 
-    /// Calls and flushes so far.
+    /// Returns the numbers of calls and flushes since startup.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.calls.load(Relaxed), self.flushes.load(Relaxed))
     }
 
-    /// The first failure stands.
+    /// Marks the store as failed. Only the first reason is retained.
     pub(crate) fn fail(&self, reason: &str) {
         if self.failure.set(reason.to_owned()).is_ok() {
             tracing::error!(
@@ -161,7 +163,7 @@ impl StorageHealth {
         self.failure.get().map(String::as_str)
     }
 
-    /// Refuses what a store that failed is asked for.
+    /// Returns an error if the store has failed.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         let failure = self.failure().map(StoreError::failed);
         failure.map_or(Ok(()), Err)
@@ -186,7 +188,7 @@ mod tests {
             for _ in 0..2 * samples {
                 both();
             }
-            // One of them is not enough.
+            // Heartbeats of only one thread are not enough.
             for _ in 1..samples {
                 heartbeat(&health);
                 health.sample();

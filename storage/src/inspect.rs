@@ -1,4 +1,4 @@
-//! A look at a store's folder from outside, which changes nothing and waits for no lock.
+//! Read-only inspection of a store's directory, without taking its lock.
 
 use std::{
     io,
@@ -10,22 +10,22 @@ use crate::{
     open::copies,
 };
 
-/// What is seen.
+/// State of a store's directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreInspection {
-    /// There is a store.
+    /// Whether the directory contains a store.
     pub exists: bool,
-    /// Damage was found and is not repaired.
+    /// Whether corruption was detected and has not been repaired.
     pub is_corrupt: bool,
-    /// The last run closed it.
+    /// Whether the last run closed the store cleanly.
     pub closed_cleanly: bool,
-    /// How many copies of a damaged store lie beside it.
+    /// Number of saved copies of a corrupt store next to the directory.
     pub corrupt_copies: usize,
-    /// What a restore is writing, or has left when it was killed.
+    /// Staging directory of a restore that is running or was interrupted.
     pub restore_dir: Option<PathBuf>,
 }
 
-/// Looks at a store's folder.
+/// Inspects the store directory at `path`.
 pub fn inspect_store(path: &Path) -> io::Result<StoreInspection> {
     let files = StorePaths::new(path)?;
     let state = RunState::read(&files);

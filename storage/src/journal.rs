@@ -1,22 +1,21 @@
-//! The history of rooms: a log of files that go as a whole, and in memory where its rows stand in them.
+//! The room history's storage: an append-only log of segment files, with an in-memory index.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `record` | PURE: what the files are made of |
-//! | `scan` | reads a file |
-//! | `load` | what a journal's folder held when it was opened |
-//! | `tidy` | rows that still count move on, then the oldest file goes |
-//! | `syncer` | takes to the disk what was written, in the background |
-//! | `index` | the tables: where the values stand |
+//! | `record` | PURE: the record format |
+//! | `scan` | reads one segment |
+//! | `load` | replay and crash recovery on open |
+//! | `compact` | compaction: moves live rows forward, then deletes the oldest segment |
+//! | `syncer` | background fsync |
+//! | `index` | the history tables' index of value positions |
 //!
-//! A change is written behind all others, and nothing is ever written over. So a write costs one
-//! system call for all that is waiting, no lock, and no other thread; and a row that ended costs
-//! nothing until the file that holds it goes. When files hold more that ended than counts, the oldest
-//! is read again, the rows in it that count are written anew, and it is removed: a little after each
-//! group of calls, so that none waits for it.
+//! Changes are appended and nothing is overwritten. A flush therefore costs one system call for all
+//! pending writes, without locks or other threads, and a dead row costs nothing until its segment is
+//! deleted. When the segments hold more dead than live data, compaction rewrites the live rows of the
+//! oldest one and deletes it. It runs in small steps between group commits, so no call waits for it.
 //!
-//! **Invariant:** files go in the order in which they were written. What says that a row was removed
-//! goes after the row.
+//! **Invariant:** segments are deleted in the order in which they were written, so a tombstone is never
+//! deleted before its row.
 
 mod compact;
 pub(crate) mod index;
@@ -41,61 +40,60 @@ use record::MAGIC;
 pub(crate) use record::RowWrite;
 use syncer::{SyncedFile, Syncer};
 
-/// A file that is longer gets a successor. Tests see more of them.
+/// Size at which a new segment is started. Small in tests, so that they see many segments.
 const MAX_SEGMENT_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 4 << 20 };
 
-/// Bytes that may wait to be written before the calls that wait for them are done.
+/// Buffered bytes at which the journal flushes without waiting for the end of the group commit.
 const MAX_PENDING_BYTES: usize = 1 << 20;
 
-/// Where a value stands.
+/// Position of a value in the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The number of the file.
+    /// Number of the segment.
     pub(crate) segment: u32,
-    /// How many bytes stand before it.
+    /// Byte offset in the segment.
     pub(crate) offset: u32,
 }
 
-/// The rows of a journal, as they are in memory.
+/// In-memory index of a journal's rows.
 pub(crate) trait JournalIndex {
-    /// Makes a change that stands at `place`. Says how long the value was that does not count any
-    /// more, if there was one.
+    /// Applies a write whose value is stored at `position`. Returns the length of the value that it
+    /// replaced, if any.
     fn apply(&mut self, write: RowWrite<'_>, position: Position) -> Option<usize>;
 
-    /// Whether a row still is what stands at `place`.
+    /// Returns whether the write at `position` is still the row's current value.
     fn is_live(&self, write: RowWrite<'_>, position: Position) -> bool;
 
-    /// A row that counts was written anew at `place`.
+    /// Records that compaction moved a live row to `position`.
     fn relocate(&mut self, write: RowWrite<'_>, position: Position);
 }
 
-/// One of the files.
+/// One file of the journal.
 #[derive(Clone, Copy, Debug)]
 struct Segment {
     number: u32,
     length: u64,
 }
 
-/// Rows, and what they take on the disk.
+/// An index with the on-disk size of its live rows.
 pub(crate) struct SizedIndex<R> {
     pub(crate) rows: R,
-    /// Bytes of rows that count.
     live_bytes: u64,
 }
 
-/// A journal that is open.
+/// An open journal.
 pub(crate) struct Journal<R> {
     index: SizedIndex<R>,
     dir: PathBuf,
-    /// The files that are complete, oldest first.
+    /// The complete segments, oldest first.
     sealed: VecDeque<Segment>,
-    /// The one that is written to, without what is pending.
+    /// The segment being appended to. Its length excludes `pending`.
     active: Segment,
     file: Arc<SyncedFile>,
-    /// What is to be written next, at the end of the last file.
+    /// Records buffered for the end of the active segment.
     pending: Vec<u8>,
     compaction: Option<Compaction>,
-    /// Bytes written since the last step of tidying.
+    /// Bytes written since the last compaction step.
     written_since_compaction: u64,
     syncer: Syncer,
 }
@@ -120,7 +118,7 @@ impl<R: JournalIndex> SizedIndex<R> {
 }
 
 impl<R: JournalIndex> Journal<R> {
-    /// Makes a new one in the place of whatever a start that was cut short has left.
+    /// Creates an empty journal, replacing any leftovers of an interrupted start.
     pub(crate) fn create(dir: &Path, rows: R, syncer: Syncer) -> io::Result<Self> {
         remove_dir_if_exists(dir)?;
         create_private_dir(dir)?;
@@ -157,13 +155,13 @@ impl<R: JournalIndex> Journal<R> {
         }
     }
 
-    /// The rows as they are now.
+    /// Returns the index.
     pub(crate) fn rows(&self) -> &R {
         &self.index.rows
     }
 
-    /// Makes changes that are kept all together or not at all. They are on their way to the disk
-    /// after the next [`Journal::flush`].
+    /// Appends `writes` as one atomic record. It reaches the operating system at the next
+    /// [`Journal::flush`].
     pub(crate) fn commit(&mut self, writes: &[RowWrite<'_>]) -> io::Result<()> {
         let positions = self.append(writes)?;
         for (write, position) in writes.iter().zip(positions) {
@@ -172,7 +170,7 @@ impl<R: JournalIndex> Journal<R> {
         Ok(())
     }
 
-    /// Writes a record; says where its values stand.
+    /// Buffers a record. Returns the positions of its values.
     fn append(&mut self, writes: &[RowWrite<'_>]) -> io::Result<Vec<Position>> {
         let start = self.begin_record()?;
         let positions = writes.iter().map(|write| self.put(*write));
@@ -181,7 +179,7 @@ impl<R: JournalIndex> Journal<R> {
         Ok(positions)
     }
 
-    /// Begins a record, in a new file if this one is long enough.
+    /// Starts a record, rolling over to a new segment if the active one is full.
     fn begin_record(&mut self) -> io::Result<usize> {
         if self.pending.len() >= MAX_PENDING_BYTES {
             self.flush()?;
@@ -195,7 +193,7 @@ impl<R: JournalIndex> Journal<R> {
         Ok(record::begin(&mut self.pending))
     }
 
-    /// Adds a write to the record that was begun; says where its value stands.
+    /// Adds a write to the current record. Returns the position of its value.
     fn put(&mut self, write: RowWrite<'_>) -> io::Result<Position> {
         let offset = self.active.length + record::put(&mut self.pending, write) as u64;
         let offset = u32::try_from(offset).map_err(io::Error::other)?;
@@ -203,7 +201,7 @@ impl<R: JournalIndex> Journal<R> {
         Ok(Position { segment, offset })
     }
 
-    /// Hands what is pending to the system: it survives the death of the process.
+    /// Writes the buffered records to the operating system, so that they survive a process crash.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         if self.pending.is_empty() {
             return Ok(());
@@ -233,7 +231,7 @@ impl<R: JournalIndex> Journal<R> {
         Ok(bytes)
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all segments.
     fn length(&self) -> u64 {
         let sealed: u64 = self.sealed.iter().map(|segment| segment.length).sum();
         sealed + self.active.length + self.pending.len() as u64
@@ -244,7 +242,7 @@ impl<R: JournalIndex> Journal<R> {
     }
 }
 
-/// Makes a file to write to.
+/// Creates an empty segment file.
 fn create_segment(
     dir: &Path,
     number: u32,
@@ -261,7 +259,7 @@ fn create_segment(
     Ok((Segment { number, length }, file))
 }
 
-/// Names sort by number.
+/// Returns a segment's path. Names are zero-padded, so that they sort by number.
 fn path(dir: &Path, number: u32) -> PathBuf {
     dir.join(format!("{number:010}"))
 }

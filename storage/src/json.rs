@@ -1,15 +1,18 @@
-//! PURE: the few members that matter of JSON that somebody else wrote.
+//! PURE: extracts selected members from JSON written by other programs.
 //!
-//! JavaScript writes more than a text or a number here can hold: half an emoji (`"\ud83d"`, the end of a
-//! text that was cut), `1e999`, lists of any depth. What is not asked for has to be JSON, no more.
+//! JavaScript can write values that Rust's strings and numbers cannot hold: lone surrogates
+//! (`"\ud83d"`, from a truncated string), `1e999`, or arbitrarily deep arrays. Members that are not
+//! requested only have to be syntactically valid.
 
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// The members of these names, as they were written. Of several with one name the last counts, as in
-/// JavaScript. What is no object has none; what is no JSON is an error.
+/// Returns the raw values of the members with these names. Of duplicate names the last one wins, as
+/// in JavaScript.
+///
+/// A non-object has no members. Invalid JSON is an error.
 pub fn members<'a, const N: usize>(
     text: &'a str,
     names: [&str; N],
@@ -43,7 +46,8 @@ impl<'de, const N: usize> Visitor<'de> for MembersVisitor<'_, N> {
     }
 }
 
-/// Which of the names a key is, if any. As bytes: a key may hold half an emoji, too.
+/// Deserializes a key to its index in the requested names, if any. It compares bytes, as keys may
+/// contain lone surrogates too.
 struct KeyIndex<'n>(&'n [&'n str]);
 
 impl<'de> DeserializeSeed<'de> for KeyIndex<'_> {

@@ -1,44 +1,44 @@
-//! What a Tidings node keeps on disk, behind one handle; and the MongoDB that it shares.
+//! Persistent state of a Tidings node, and access to an application's MongoDB.
 //!
-//! * [`Store`] is that handle. Its methods are `async`, but everything that touches rows runs on
-//!   one thread of its own, `tidings-store` (`store/thread.rs`), which takes what is queued,
-//!   applies it, writes it out once, and only then answers.
-//! * `open` turns a folder into a checked, running store: lock, deadline, damage, format.
-//! * `embedded` holds the tables, one file per kind of row: in memory, and in sled for the next start.
-//! * `journal` is the history of rooms: files that go as a whole.
-//! * `backup` makes one file of a store, and a store of such a file.
-//! * `look` says how a store's folder is, from outside.
-//! * `codec` makes the bytes of rows; `pulse` is what others may know of the storage thread.
-//! * `files` writes the small files beside them that must survive a power cut.
-//! * [`json`] finds the few members that matter of JSON that others wrote.
-//! * [`mongo`] is the MongoDB that an application shares, if there is one.
+//! * [`Store`] is the handle to the local store. Its methods are `async`, but all row access runs on
+//!   one thread, `tidings-store` (`store/thread.rs`), which applies queued calls in a group commit.
+//! * `open` locks, checks, repairs and upgrades a store's directory.
+//! * `embedded` has the tables, one module per kind of row. They live in memory and are persisted in
+//!   sled.
+//! * `journal` is the append-only log of the room history, with compaction.
+//! * `backup` writes a store to one file, and restores it.
+//! * `inspect` reports the state of a store's directory without opening it.
+//! * `codec` encodes rows; `health` tracks the storage thread's liveness.
+//! * `files` writes the small side files that must survive a power loss.
+//! * [`json`] extracts selected members from foreign JSON.
+//! * [`mongo`] accesses the application's MongoDB, if one is configured.
 //!
-//! **Invariant:** nothing outside `embedded` and `open` names a sled type, but for the one conversion in
-//! `error`, and neither is called from an async task.
+//! **Invariant:** only `embedded` and `open` name sled types, apart from one conversion in `error`, and
+//! neither is called from an async task.
 //!
-//! **Invariant:** this crate reads no clock to decide what a row means. Times are unix milliseconds
-//! and come from the caller. Only the health of MongoDB is dated here.
+//! **Invariant:** this crate never reads a clock to interpret a row. Times are Unix milliseconds
+//! passed in by the caller. Only MongoDB's health is timestamped here.
 //!
-//! ## The folder
+//! ## Directory layout
 //!
-//! | name | what it holds |
+//! | name | contents |
 //! |---|---|
-//! | `sled/` | all rows but the history: sessions, what ended them, counters, users, keys, single values; the format |
-//! | `history/` | the history of rooms: files with rising numbers |
-//! | `upgrading/`, `upgraded/` | a store of an earlier format on its way to today's |
-//! | `slots` | the slot table, written whole and fsynced |
-//! | `roster` | the nodes that the cluster counts, written whole and fsynced |
-//! | `state` | boot id of the last start, and whether it was stopped cleanly |
-//! | `lock` | held while a process has the store open; names its process id |
-//! | `unproved` | present while rows may be missing of which no slot table takes account |
-//! | `damaged` | present after damage was found; names the copy that was kept |
+//! | `sled/` | all rows except the history: sessions, revocations, counters, users, keys, metadata |
+//! | `history/` | the room history, in numbered segment files |
+//! | `upgrading/`, `upgraded/` | an old store being migrated to the current format |
+//! | `slots` | the slot table, replaced atomically |
+//! | `roster` | the cluster's roster of nodes, replaced atomically |
+//! | `state` | boot id of the last start, and whether that run stopped cleanly |
+//! | `lock` | locked while a process has the store open; holds its process id |
+//! | `unproved` | marks that rows may be missing, until a slot table accounts for that |
+//! | `damaged` | marks detected corruption; holds the name of the saved copy |
 //!
-//! Copies of a damaged folder lie beside it as `<folder>.kept-<UTC time>`.
+//! Copies of a corrupt store are saved next to it as `<dir>.kept-<UTC time>`.
 
 use std::{future::Future, pin::Pin};
 
-/// What calls return: made and compiled here, once. An `async fn` is compiled again, with all that it
-/// awaits, in each crate that awaits it.
+/// Return type of store calls. A boxed future is compiled once, here, whereas an `async fn` is
+/// compiled again, with everything that it awaits, in each crate that awaits it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 mod backup;

@@ -1,27 +1,27 @@
-//! MongoDB, where an application keeps sessions and data that this node shares.
+//! Access to the MongoDB in which an application stores its sessions and data.
 //!
-//! | module | holds |
+//! | module | purpose |
 //! |---|---|
-//! | `asked` | PURE: what is asked, and what is answered |
-//! | `error`, `driver_error` | why an operation was not done, and what that says of MongoDB |
-//! | `health` | PURE: what works and what does not, since when |
-//! | `figures` | counts for metrics |
-//! | `changes`, `lease` | changes of a collection; who reads them, and how far it has come |
-//! | `filter` | PURE: a filter's values, and whether a document matches them |
-//! | `find` | an application's documents, for snapshots |
-//! | `indexes` | indexes, and what was seen to |
-//! | `rights` | what the server is, and what may be done there |
-//! | `plain` | PURE: documents as JSON |
-//! | [`session`] | PURE: a session's document, taken apart |
-//! | `session_reader` | reads an application's sessions: one, many, what changes |
-//! | `uri` | PURE: whether a connection string can be one |
-//! | `uri_options` | PURE: which of its options are used, ignored or refused |
+//! | `types` | PURE: request and result types |
+//! | `error`, `driver_error` | errors, and classification of the driver's errors |
+//! | `health` | PURE: which operations are failing, and since when |
+//! | `metrics` | operation counters |
+//! | `changes`, `lease` | change streams, and the leases of their readers |
+//! | `filter` | PURE: filter values, and local matching of documents |
+//! | `find` | queries for snapshots |
+//! | `indexes` | index management and the schema version |
+//! | `privileges` | server information and the user's privileges |
+//! | `to_json` | PURE: converts BSON to plain JSON |
+//! | [`session`] | PURE: parses session documents |
+//! | `session_reader` | reads and watches an application's sessions |
+//! | `uri` | PURE: validates a connection string |
+//! | `uri_options` | PURE: which URI options are used, ignored or rejected |
 //!
-//! `absent` takes the place of this file where the program is built without the driver.
+//! `stub` replaces this module in builds without the driver.
 //!
-//! **Invariant:** opening waits for nothing, and every operation has a deadline, except a change
-//! stream while the server is searching for it: a MongoDB that is
-//! away, slow or refusing costs its callers that long and nobody else anything.
+//! **Invariant:** opening never waits, and every operation has a deadline, except for a change stream
+//! while the server is scanning for it. An unreachable, slow or failing MongoDB delays only its
+//! callers, and only until that deadline.
 
 mod changes;
 mod driver_error;
@@ -67,65 +67,66 @@ pub use uri::{UriError, parse_uri, tls_files, uri_warnings};
 
 use health::HealthTracker;
 
-/// Why no MongoDB can be used, in a program that is built without the driver.
+/// Reason why MongoDB is unavailable in a build without the driver; `None` in this build.
 pub const UNAVAILABLE_REASON: Option<UriError> = None;
 
-/// What operations return.
+/// Return type of MongoDB operations.
 type Reply<'a, T, E = MongoError> = BoxFuture<'a, Result<T, E>>;
 
-/// The share of the connections that operations may take; further ones wait. The rest is for what
-/// must not wait behind what many clients ask for.
+/// Fraction of the connection pool available to ordinary operations, as numerator and denominator.
+/// The rest is reserved for priority operations, which must not queue behind client load.
 const POOL_SHARE: (usize, usize) = (4, 5);
 
-/// Taken for the number of connections where the connection string sets no bound.
+/// Pool size used when the connection string asks for an unbounded pool.
 const UNBOUNDED_POOL_SIZE: u32 = 512;
 
-/// Operations that may wait; further ones are refused.
+/// Maximum operations waiting for a connection. Further ones fail with `Busy`.
 const MAX_QUEUED_OPERATIONS: usize = 16_384;
 
-/// Operations under way at once that do not wait behind those: there are never more of them.
+/// Maximum concurrent priority operations, which bypass the queue.
 const MAX_PRIORITY_OPERATIONS: usize = 64;
 
-/// Connections to one server unless the connection string says otherwise. The driver's default of
-/// 10 would make sessions wait for snapshots.
+/// Connections per server unless the connection string says otherwise. The driver's default of 10
+/// would make session reads wait for snapshots.
 const DEFAULT_POOL_SIZE: u32 = 50;
 
-/// How often the driver looks at a server. After an error it may take so long until it uses the server
-/// again; its default is 10 s.
+/// Interval of the driver's server checks. After an error, a server may stay unused for this long;
+/// the driver's default is 10 s.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What MongoDB's log calls this program, unless the connection string names it.
+/// Application name in MongoDB's log, unless the connection string sets one.
 const APP_NAME: &str = "tidings";
 
-/// How often MongoDB is asked whether it is there: it is known to be away, or back, without anybody
-/// needing it.
+/// Interval of health pings, which detect outages and recovery even without other operations.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long most members of a replica set may lack a write and take in no other.
+/// Time for which the majority of a replica set may be behind without progress before it counts as
+/// lagging.
 const MAX_MAJORITY_LAG: Duration = Duration::from_secs(3);
 
-/// A cheap handle; clones share connections, health and counts.
+/// Handle to a MongoDB deployment. Clones share connections, health and metrics.
 #[derive(Clone)]
 pub struct Mongo(Arc<Inner>);
 
 struct Inner {
     config: MongoConfig,
     database: String,
-    /// Made at the first use: `mongodb+srv` asks name servers, which may be away too.
+    /// Created on first use: `mongodb+srv` needs DNS, which may be unavailable too.
     client: OnceCell<Client>,
-    /// Has room once there is a client, which knows how much.
+    /// Limits concurrent operations. Permits are added once the client, and so the pool size, is
+    /// known.
     permits: Semaphore,
     max_concurrent: OnceLock<usize>,
     queue_permits: Semaphore,
     priority_permits: Semaphore,
     health_tracker: Mutex<HealthTracker>,
     is_lagging: AtomicBool,
-    /// Without those that are under way.
+    /// Counters of completed operations.
     metrics: Mutex<MongoMetrics>,
 }
 
 impl Mongo {
-    /// A handle to the MongoDB of a connection string, which need not be there yet.
+    /// Creates a handle from a connection string, without connecting.
     pub fn open(mut config: MongoConfig) -> Result<Mongo, UriError> {
         let named = parse_uri(&config.uri)?;
         config.uri = uri_options::sanitize(&config.uri)?.uri;
@@ -145,11 +146,13 @@ impl Mongo {
         })))
     }
 
-    /// Does something with the database, within the deadline. `what` names it in health, such as
-    /// `"find a session"`; few different texts, as each is remembered.
+    /// Runs `work` against the database with the configured timeout.
     ///
-    /// At the deadline the work is dropped where it is. The driver closes a connection that was
-    /// waiting for an answer, so this leaves nothing behind; whether a write took place is unknown.
+    /// `operation` names it in health reports, such as `"find a session"`. Use few distinct names,
+    /// as each is remembered.
+    ///
+    /// On timeout the future is dropped. The driver closes a connection that was awaiting a
+    /// response, so nothing leaks, but a write may or may not have been applied.
     pub async fn run<T, F>(
         &self,
         operation: &'static str,
@@ -180,7 +183,7 @@ impl Mongo {
         self.run_with_timeout(remaining, operation, work).await
     }
 
-    /// As [`Mongo::run`], but does not wait behind what many clients ask for.
+    /// Runs `work` like [`Mongo::run`], but bypasses the queue of ordinary operations.
     pub(super) async fn run_priority<T, F>(
         &self,
         operation: &'static str,
@@ -211,14 +214,15 @@ impl Mongo {
         outcome
     }
 
-    /// Too much is under way. That says nothing of MongoDB: what is under way does.
+    /// Rejects an operation because of overload. Health is unaffected: the operations in flight
+    /// determine it.
     fn reject_busy<T>(&self) -> Result<T, MongoError> {
         self.count(Err(&MongoError::Busy));
         Err(MongoError::Busy)
     }
 
-    /// The database, for work that has no end, such as reading a change stream: whoever does it
-    /// sees to deadlines, and tells [`Mongo::note`] how it went.
+    /// Returns the database for long-running work, such as a change stream. The caller must apply
+    /// its own timeouts and call [`Mongo::record_outcome`].
     pub fn database(&self) -> Reply<'_, Database> {
         Box::pin(async move {
             let inner = &self.0;
@@ -234,7 +238,8 @@ impl Mongo {
         })
     }
 
-    /// Notes how something went, for health and metrics; [`Mongo::run`] does it by itself.
+    /// Records an operation's outcome in health and metrics. [`Mongo::run`] does this
+    /// automatically.
     pub fn record_outcome(&self, operation: &'static str, outcome: Result<(), &MongoError>) {
         self.count(outcome);
         match outcome {
@@ -245,7 +250,7 @@ impl Mongo {
         }
     }
 
-    /// Notes that something does not work, for health alone.
+    /// Marks an operation as failing in health, without updating metrics.
     pub fn record_failure(&self, operation: &'static str, reason: &str) {
         let changed = self
             .health_tracker()
@@ -253,7 +258,7 @@ impl Mongo {
         self.log_health_if(changed);
     }
 
-    /// Notes that it works, for health alone.
+    /// Marks an operation as working in health, without updating metrics.
     pub fn record_success(&self, operation: &'static str) {
         let changed = self.health_tracker().record_success(operation);
         self.log_health_if(changed);
@@ -270,16 +275,16 @@ impl Mongo {
         }
     }
 
-    /// What is known of MongoDB, without asking it.
+    /// Returns the last known health, without contacting MongoDB.
     pub fn health(&self) -> MongoHealth {
         self.health_tracker().health()
     }
 
-    /// What was done, for metrics.
+    /// Returns a snapshot of the operation metrics.
     pub fn metrics(&self) -> MongoMetrics {
         let free = self.0.permits.available_permits() + self.0.priority_permits.available_permits();
         let in_flight = self.0.max_concurrent.get().unwrap_or(&0) + MAX_PRIORITY_OPERATIONS;
-        // The two are not read in one step.
+        // The two values are not read atomically.
         let in_flight = in_flight.saturating_sub(free);
         let metrics = *locked(&self.0.metrics);
         MongoMetrics {
@@ -292,38 +297,38 @@ impl Mongo {
         locked(&self.0.metrics).count(outcome);
     }
 
-    /// The database's name.
+    /// Returns the database's name.
     pub fn database_name(&self) -> &str {
         &self.0.database
     }
 
-    /// The longest time that an operation may take.
+    /// Returns the timeout of one operation.
     pub fn timeout(&self) -> Duration {
         self.0.config.timeout
     }
 
-    /// Ends what the driver has at the server, for a program that ends. The driver would do so by itself, and
-    /// panics if the runtime goes meanwhile.
+    /// Shuts the driver down before the program exits. Otherwise the driver would clean up in the
+    /// background, and panic if the runtime is dropped meanwhile.
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            /// A server that is away forgets it all in half an hour.
+            /// Kept short: an unreachable server expires its sessions after 30 minutes anyway.
             const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
             if let Some(client) = self.0.client.get() {
                 let shutdown = client.clone().shutdown().immediate(true);
                 let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdown).await;
             }
-            // Nor does it begin when the last handle goes.
+            // Keep the driver from starting its cleanup when the last handle is dropped.
             std::mem::forget(self);
         })
     }
 
-    /// Asks MongoDB again and again whether it is there; has no end.
+    /// Pings MongoDB periodically to keep its health current. Never returns.
     pub fn watch_health(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let mut lag = LagTracker::default();
             loop {
                 let ping = self.run_priority("ping", |database| async move {
-                    /// Servers before 4.4.2 know no `hello`.
+                    /// Error code of servers before 4.4.2, which lack `hello`.
                     const COMMAND_NOT_FOUND: i32 = 59;
                     let response = database.run_command(doc! { "hello": 1 }).await;
                     match response.as_ref().map_err(|error| &*error.kind) {
@@ -342,8 +347,8 @@ impl Mongo {
         })
     }
 
-    /// Whether most members of the replica set lag behind its primary. Change streams tell what most
-    /// of them have, and so are silent then.
+    /// Returns whether the majority of the replica set lags behind the primary. Change streams
+    /// report only majority-committed writes, so they are silent then.
     pub fn is_lagging(&self) -> bool {
         self.0.is_lagging.load(Relaxed)
     }
@@ -366,20 +371,24 @@ impl Mongo {
     }
 }
 
-/// What is behind these locks is whole between any two of its calls.
+/// Locks `lock`, ignoring poisoning: the guarded values are consistent between any two of their
+/// calls.
 fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How long most members of a replica set have been behind its primary, by what that says of itself.
+/// Measures how long a replica set's majority has been stalled, from the primary's `hello`
+/// responses.
 #[derive(Default)]
 struct LagTracker {
-    /// If they were behind at the last look, the last write that most of them had, and since when.
+    /// The last majority-committed write and the time since which it has not advanced, if the
+    /// majority was behind at the last check.
     stalled_at: Option<(Timestamp, Instant)>,
 }
 
 impl LagTracker {
-    /// Nothing while they get on: an idle set writes every ten seconds, and is behind for a moment then.
+    /// Returns how long the majority has been behind without progress. Progress resets it, because
+    /// an idle set writes every ten seconds and is then briefly behind.
     fn observe(&mut self, hello: &Document, now: Instant) -> Duration {
         let at = |name| {
             let last = hello.get_document("lastWrite").ok()?;
@@ -397,17 +406,18 @@ impl LagTracker {
     }
 }
 
-/// Reads the connection string, asking name servers if it says so; connects to nothing. Says how many
-/// connections there may be, too.
+/// Creates a client from the connection string, resolving DNS records if needed but without
+/// connecting. Returns it with its pool size.
 async fn connect(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
     let mut options = ClientOptions::parse(&config.uri).await?;
-    // A bit less than the deadline: then the driver can still say which server it did not reach.
+    // Slightly below our own timeout, so that the driver can still report which server it could not
+    // reach.
     let timeout = config.timeout * 3 / 4;
     options.server_selection_timeout.get_or_insert(timeout);
     options.connect_timeout.get_or_insert(timeout);
     options.heartbeat_freq.get_or_insert(HEARTBEAT_INTERVAL);
     let pool = match options.max_pool_size.unwrap_or(DEFAULT_POOL_SIZE) {
-        // It stands for no bound, which the driver refuses.
+        // 0 means unbounded, which the driver rejects.
         0 => UNBOUNDED_POOL_SIZE,
         pool => pool,
     };
@@ -417,7 +427,6 @@ async fn connect(config: &MongoConfig) -> Result<(Client, usize), MongoError> {
     Ok((Client::with_options(options)?, pool as usize))
 }
 
-/// What comes of some work within this time.
 async fn with_timeout<T>(
     time: Duration,
     work: impl Future<Output = Result<T, MongoError>>,
@@ -426,7 +435,8 @@ async fn with_timeout<T>(
     done.unwrap_or(Err(MongoError::Timeout(time)))
 }
 
-/// Who is asked, whatever the connection string says: others may not have what was written last.
+/// Returns the selection of the primary, used regardless of the connection string: secondaries may
+/// lack the latest writes.
 fn primary() -> SelectionCriteria {
     SelectionCriteria::ReadPreference(ReadPreference::Primary)
 }
@@ -443,19 +453,19 @@ mod tests {
     #[test]
     fn lag_is_reported_only_without_progress() {
         let (mut lag, start) = (LagTracker::default(), Instant::now());
-        // Two writes of one second are told apart.
+        // Timestamps within one second differ by their increment.
         let mut observe = |seconds, written, majority| {
             let at = |increment| doc! { "ts": Timestamp { time: 7, increment }, "t": 1_i64 };
             let last = doc! { "opTime": at(written), "majorityOpTime": at(majority) };
             let now = start + Duration::from_secs(seconds);
             lag.observe(&doc! { "lastWrite": last }, now).as_secs()
         };
-        // A write every ten seconds, of which most members know a moment later.
+        // A write every ten seconds, which the majority commits shortly after.
         assert_eq!(
             [observe(0, 1, 1), observe(2, 2, 1), observe(4, 2, 2)],
             [0; 3]
         );
-        // They are behind, but get on.
+        // The majority is behind, but makes progress.
         assert_eq!(
             [observe(10, 5, 2), observe(12, 7, 4), observe(14, 7, 5)],
             [0; 3]

@@ -1,11 +1,16 @@
-//! Opening a store: from a folder to a checked one that runs.
+//! Opens a store: locks its directory, verifies its contents, and repairs it if necessary.
 //!
-//! The order, and why: the lock, so that nothing below races with another process; sled's own open,
-//! on a thread with a deadline; the format; all rows, as damage inside sled's log shows only when
-//! it is read, as an error, a panic or a read that never returns; and last the marks for the next
-//! start. A damaged folder is copied aside before the one thing that is tried, which is to remove
-//! sled's snapshot and settings and let it read its log again. Killed anywhere in between, the next
-//! start goes on from the `damaged` mark and the finished copy.
+//! The steps, in order:
+//!
+//! 1. Take the lock, so that no later step races with another process.
+//! 2. Open sled, on a separate thread with a deadline.
+//! 3. Check the format version.
+//! 4. Read all rows. Corruption in sled's log shows only on reading, as an error, a panic or a hang.
+//! 5. Write the markers for the next start.
+//!
+//! A corrupt directory is copied aside before the only repair is attempted: removing sled's snapshot
+//! and settings, so that it replays its log. After a crash at any point, the next start continues from
+//! the `damaged` marker and the completed copy.
 
 mod attempt;
 pub(crate) mod lock;
@@ -36,21 +41,21 @@ use lock::{LockError, StoreLock};
 pub(crate) use quarantine::copies;
 pub(crate) use upgrade::sync_sled;
 
-/// Where the store is and how it is opened.
+/// Location of a store, and limits for opening it.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
-    /// The store's own folder; made if it is not there.
+    /// The store's directory, which is created if missing.
     pub path: PathBuf,
-    /// How long sled may take to come up.
+    /// Timeout for opening sled.
     pub open_deadline: Duration,
-    /// How long one read after it may take. All is read, however long that takes.
+    /// Timeout of a single read while loading. Loading as a whole has no timeout.
     pub check_deadline: Duration,
-    /// Free bytes below which writes are refused, as sled does not survive a full disk.
+    /// Free bytes below which writes are rejected, as sled does not survive a full disk.
     pub min_free_bytes: u64,
 }
 
 impl StoreConfig {
-    /// The defaults for a store in `path`: 30 s to open, 10 s for a read, 64 MiB kept
+    /// Returns the defaults for a store in `path`: 30 s to open, 10 s per read, and 64 MiB kept
     /// free.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self {
@@ -64,7 +69,7 @@ impl StoreConfig {
 
 #[cfg(test)]
 impl StoreConfig {
-    /// One that does without a reserve.
+    /// Returns a configuration without a free space reserve.
     pub(crate) fn for_any_disk(path: impl Into<PathBuf>) -> Self {
         Self {
             min_free_bytes: 0,
@@ -73,29 +78,30 @@ impl StoreConfig {
     }
 }
 
-/// What opening found and did.
+/// State in which a store was found when it was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenReport {
-    /// There was no store; it is new and empty.
+    /// Whether the store was newly created.
     pub fresh: bool,
-    /// The store was damaged and has been rebuilt from its own log; the copy of it as it was found
-    /// is here. Damage to sled's snapshot costs nothing; after damage to the log itself rows may be
-    /// missing or older than they were, so nothing durable should be built on this alone.
+    /// Path of the saved copy, if the store was corrupt and has been rebuilt from sled's log.
+    ///
+    /// A corrupt snapshot loses nothing. After corruption of the log itself, rows may be missing or
+    /// stale, so nothing durable should rely on them alone.
     pub rebuilt: Option<PathBuf>,
-    /// The last run closed the store. True of a fresh one, which lost nothing.
+    /// Whether the last run closed the store cleanly. True for a new store.
     pub clean_stop: bool,
-    /// The machine has not been started since the last run opened the store, so that not even
-    /// unsynced writes were lost. True of a fresh one. False where the kernel does not say.
+    /// Whether the machine has not rebooted since the last run, so that even unsynced writes
+    /// survived. True for a new store; false if the kernel has no boot id.
     pub same_boot: bool,
-    /// How long opening took.
+    /// Time that opening took.
     pub took: Duration,
 }
 
-/// An open store on its way to the storage thread.
+/// An open store, ready to be handed to the storage thread.
 pub(crate) struct OpenedStore {
     pub(crate) trees: Trees,
     pub(crate) files: StorePaths,
-    /// Shared with an opening thread that never came back, which then keeps it.
+    /// Shared with the opening thread, which keeps the lock if it hangs.
     pub(crate) lock: Arc<StoreLock>,
 }
 
@@ -144,11 +150,12 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
         took: started.elapsed(),
     };
     if fresh {
-        // Once the state says that there are rows, a history that is missing is damage.
+        // Once the state file exists, a missing history counts as corruption.
         sync_dir_contents(&files.history()).map_err(io_error("begin", &files.root))?;
     }
     if report.rebuilt.is_some() || !(report.clean_stop || report.same_boot) {
-        // Said again at each start until the slot table is written: this one may be cut short.
+        // Persist the possible loss until the slot table is written, as this run may crash before
+        // that.
         write_atomically(&files.possible_loss_marker(), b"rows may be missing\n")
             .map_err(io_error("mark", &files.root))?;
     }
@@ -163,14 +170,14 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
     ))
 }
 
-/// A new store that is only written, until it is said that all is there.
+/// Creates a new store for bulk loading. It is not valid until `put_format` is called.
 pub(crate) fn create_store(files: &StorePaths) -> Result<Trees, StoreError> {
     let db = sled_config(files).open()?;
     let health = Arc::new(StorageHealth::new(0));
     Ok(Trees::open(db, files, None, health, &|| {})?)
 }
 
-/// The rows are synced before the state says that there are some.
+/// Marks the store as open. The rows are synced before the state file claims that they exist.
 fn mark_open(files: &StorePaths) -> io::Result<()> {
     fs::File::open(files.sled_log())?.sync_all()?;
     sync_parent_dir(&files.sled_log())?;
@@ -192,7 +199,7 @@ fn take_lock(files: &StorePaths) -> Result<StoreLock, OpenError> {
     })
 }
 
-/// One start's attempts.
+/// Context shared by the attempts to open a store.
 struct Opener<'a> {
     config: &'a StoreConfig,
     files: &'a StorePaths,
@@ -212,8 +219,8 @@ impl Opener<'_> {
         fs::metadata(self.files.sled_log()).is_ok_and(|log| log.len() > 0)
     }
 
-    /// Keeps a copy, unless an earlier start already did, and tries again without what sled can
-    /// make anew.
+    /// Saves a copy of the corrupt store, unless an earlier start did, and reopens it without
+    /// sled's derived files.
     fn rebuild(
         &self,
         damage: Corruption,
@@ -259,7 +266,7 @@ impl Opener<'_> {
     }
 }
 
-/// Removes what sled makes again from its log and from its own settings.
+/// Removes sled's snapshots and settings file, which it regenerates.
 fn remove_derived(sled: &Path) -> io::Result<()> {
     for entry in fs::read_dir(sled)? {
         let entry = entry?;
@@ -271,8 +278,8 @@ fn remove_derived(sled: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes what a thread sends, however long that takes while it gets on: a store may be large, or its disk
-/// slow. It is given up when `moves` stays as it is for as long as `patience`.
+/// Waits for a thread's result for as long as it makes progress, as a store may be large or its
+/// disk slow. Times out if `progress` does not change for `timeout`.
 fn recv_while_progressing<T>(
     receiver: &Receiver<T>,
     timeout: Duration,
@@ -305,7 +312,7 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> O
 mod tests {
     use super::*;
 
-    /// A thread that hangs in sled cannot be brought about, so the finding is made up.
+    /// A hang in sled cannot be provoked, so the test constructs the error.
     #[test]
     fn hung_store_is_copied_and_not_rebuilt() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The handle to an open store, and how a call reaches the storage thread and comes back.
+//! The `Store` handle, and the path of a call to the storage thread and back.
 
 mod calls;
 mod diagnosis;
@@ -34,73 +34,73 @@ use session_cache::SessionCache;
 use thread::{CallContext, CallKind, Job};
 use watchdog::WatchdogHandle;
 
-/// Most calls under way at once, and as many that wait for the disk. A further call waits for one of its kind to
-/// be answered.
+/// Maximum calls in flight, counted separately for calls that wait for sled and for the others.
+/// Further calls wait (backpressure).
 const MAX_IN_FLIGHT_CALLS: usize = 1024;
 
-/// Why nothing works after the storage thread panicked outside of a call.
+/// Failure reason after the storage thread panicked outside of a call.
 const THREAD_PANICKED: &str = "the storage thread panicked";
 
-/// What calls return.
+/// Return type of store calls.
 type Reply<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
-/// A cheap handle to the open store; clones share it.
+/// Handle to an open store. Cheap to clone.
 ///
-/// Dropping the returned future of a call does not undo it: once queued, a write is applied.
+/// Dropping a call's future does not cancel it: once queued, a write is applied.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    /// Bounded by the rooms: each job carries a permit until it is answered.
+    /// Bounded by the semaphores: each job holds a permit until its reply is sent.
     jobs: Sender<Job>,
     permits: Arc<Semaphore>,
-    /// Of calls that wait until something is kept, so that others get by if the disk is slow.
+    /// Separate permits for durable calls, so that a slow disk does not block the others.
     durable_permits: Arc<Semaphore>,
     health: Arc<StorageHealth>,
-    /// Sessions that need no call.
+    /// Sessions that can be read without a call to the storage thread.
     session_cache: Arc<SessionCache<Session>>,
-    /// The same of MongoDB's.
+    /// MongoDB sessions that can be read without a call to the storage thread.
     mongo_session_cache: Arc<SessionCache<CachedMongoSession>>,
-    /// Rings when the thread does not work, so that nobody waits for it without end.
+    /// Signals a stalled or failed store, so that no call waits forever.
     watchdog: WatchdogHandle,
-    /// Joined by whoever closes the store.
+    /// Joined by `Store::close`.
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// Whether the store does its work.
+/// Health of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Health {
-    /// It does.
+    /// The store is working.
     Ok,
-    /// It answers, but not everything works; says why.
+    /// The store responds, but some calls are rejected, for this reason.
     Degraded(String),
-    /// Its thread has not moved for seconds, and every call is refused until it does, or only a restart helps;
-    /// says what is known of the reason.
+    /// The storage thread has made no progress for seconds, or only a restart helps. All calls are
+    /// rejected meanwhile. Contains the known cause.
     Stalled(String),
-    /// It does not, and will not until the process is started again; says why.
+    /// The store has failed until the process restarts, for this reason.
     Failed(String),
 }
 
-/// What the store has done and has before it, for metrics.
+/// Store statistics for metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreStats {
     /// Calls that reached the storage thread.
     pub calls: u64,
-    /// Flushes; calls that must last share them.
+    /// Number of flushes. Concurrent durable calls share one.
     pub flushes: u64,
-    /// Calls under way now.
+    /// Calls currently in flight.
     pub in_flight: usize,
-    /// Bytes free on the store's disk when last looked, about once a second.
+    /// Free bytes on the store's disk, updated about once a second.
     pub free_bytes: u64,
 }
 
 impl Store {
-    /// Opens the store in `config.path`, making it if there is none, and starts its thread.
+    /// Opens or creates the store in `config.path`, and starts its thread.
     ///
-    /// Blocks: once for each of open and check up to its deadline, twice if a damaged store is
-    /// rebuilt, and for as long as the copy that is kept then makes progress.
+    /// Blocks up to the configured deadlines for opening and for loading, twice if a corrupt store
+    /// is rebuilt, and for as long as saving its copy makes progress.
     pub fn open(config: StoreConfig) -> Result<(Store, OpenReport), OpenError> {
         let path = config.path.clone();
         let (opened, report) = open::open(config)?;
@@ -145,7 +145,7 @@ impl Store {
         })
     }
 
-    /// How the store does, from what is known without asking it.
+    /// Returns the store's health, without a call to the storage thread.
     pub fn health(&self) -> Health {
         let health = &self.shared.health;
         let verdict = self.shared.watchdog.diagnosis();
@@ -183,19 +183,19 @@ impl Store {
         Health::Ok
     }
 
-    /// Returns when the store does not work: it failed, or has not moved for seconds. Calls that must last are
-    /// refused then, and most often all. Cancel-safe.
+    /// Waits until the store has failed or has stalled for seconds. Durable calls, and usually all
+    /// others, are then rejected. Cancel-safe.
     pub async fn wait_until_unavailable(&self) {
         self.shared.watchdog.wait_until_unhealthy().await;
     }
 
-    /// Returns when the store does not work though its disk does, so that only a restart of the
-    /// process helps. Cancel-safe.
+    /// Waits until the store is not working although its disk is, so that only a process restart
+    /// helps. Cancel-safe.
     pub async fn wait_until_restart_needed(&self) {
         self.shared.watchdog.wait_until_restart_needed().await;
     }
 
-    /// What the store has done, from what is known without asking it.
+    /// Returns the store's statistics, without a call to the storage thread.
     pub fn stats(&self) -> StoreStats {
         let (calls, flushes) = self.shared.health.counts();
         let semaphores = [&self.shared.permits, &self.shared.durable_permits];
@@ -208,9 +208,10 @@ impl Store {
         }
     }
 
-    /// Flushes, marks the stop as clean, ends the thread and frees the lock. Calls made after it,
-    /// on any clone, get [`StoreError::Closed`]; so does a second close. One that does not work is
-    /// not waited for.
+    /// Flushes, records a clean shutdown, stops the thread and releases the lock.
+    ///
+    /// Later calls on any clone, including a second close, fail with [`StoreError::Closed`]. A
+    /// stalled or failed store is not waited for.
     pub async fn close(&self) -> Result<(), StoreError> {
         self.call(CallKind::Close, |_| Ok(())).await?;
         let thread = self
@@ -220,20 +221,21 @@ impl Store {
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         if let Some(thread) = thread {
-            // The answer was the thread's last act, so this does not wait; its panics are caught.
+            // The reply was the thread's last action, so this does not block. The thread catches
+            // its own panics.
             let _ = thread.join();
         }
         Ok(())
     }
 
-    /// Takes a call to the storage thread and waits for the answer.
+    /// Runs `work` on the storage thread and waits for its result.
     pub(crate) async fn call<T: Send + 'static>(
         &self,
         effect: CallKind,
         work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let shared = &self.shared;
-        // Who waits for the disk is told when it does not go on; nobody else is bothered.
+        // A stalled sled writer fails only the calls that wait for it.
         let unavailable = async || match effect.waits_for_sled() {
             true => shared.watchdog.wait_until_unhealthy().await,
             false => shared.watchdog.wait_until_unresponsive().await,
@@ -244,7 +246,8 @@ impl Store {
         };
         let admitted = permit.clone().acquire_owned();
         let permit = match effect {
-            // What ends a session counts from now on, also while that cannot be kept.
+            // Queue removals even during a stall: a logout must take effect although it cannot be
+            // persisted yet.
             CallKind::Remove { .. } => tokio::select! {
                 biased;
                 permit = admitted => permit,
@@ -268,7 +271,7 @@ impl Store {
                 let outcome = ctx.and_then(|ctx| catch_panic(|| work(ctx)));
                 let error = outcome.as_ref().err().cloned();
                 let reply = Box::new(move |flushed: Result<(), StoreError>| {
-                    // Whoever asked may have stopped waiting.
+                    // The caller may have stopped waiting.
                     let _ = reply.send(outcome.and_then(|value| flushed.map(|()| value)));
                     drop(permit);
                 });
@@ -286,7 +289,7 @@ impl Store {
         }
     }
 
-    /// The same for those who only read, outside of this crate.
+    /// Runs a read-only call, as a boxed future for the public API.
     fn read<T: Send + 'static>(
         &self,
         work: impl FnOnce(CallContext<'_>) -> Result<T, StoreError> + Send + 'static,
@@ -294,7 +297,7 @@ impl Store {
         Box::pin(self.call(CallKind::Read, work))
     }
 
-    /// The same for those who change something, unless that is refused before it is queued.
+    /// Runs a mutating call, unless `checked` holds a validation error.
     fn write<T: Send + 'static>(
         &self,
         checked: Result<(), StoreError>,
@@ -307,13 +310,13 @@ impl Store {
         })
     }
 
-    /// Why nobody waits for the thread.
+    /// Returns the error for a call that is abandoned because the store has failed or stalled.
     fn unavailable_error(&self) -> StoreError {
         let failed = self.shared.health.check().err();
         failed.unwrap_or(StoreError::Stalled)
     }
 
-    /// Why there is no thread to answer.
+    /// Returns the error for a call that finds the storage thread gone.
     fn thread_gone_error(&self, effect: CallKind) -> StoreError {
         let closed = self.shared.permits.is_closed() && effect != CallKind::Close;
         let failed = self.shared.health.check().err();

@@ -1,4 +1,5 @@
-//! The store as a caller sees it, on a real disk. One binary, as each links sled.
+//! Integration tests of the store's public API, on a real disk. They share one binary to link sled
+//! only once.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,4 @@
-//! A load balancer without any memory: each connection goes to the next server that takes it.
+//! A round-robin TCP load balancer without sticky sessions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,19 +8,19 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// A running balancer; it ends with the value.
+/// A running load balancer, stopped on drop.
 pub struct Balancer {
     address: String,
     task: JoinHandle<()>,
 }
 
 impl Balancer {
-    /// Balances over servers at these addresses, in turn.
+    /// Starts a balancer for `servers` on a free loopback port.
     pub async fn round_robin(servers: &[&str]) -> Balancer {
         Balancer::listen("127.0.0.1:0", servers).await
     }
 
-    /// The same, at an address of one's own.
+    /// Starts a balancer for `servers` on `address`.
     pub async fn listen(address: &str, servers: &[&str]) -> Balancer {
         let listener = TcpListener::bind(address)
             .await
@@ -33,12 +33,12 @@ impl Balancer {
         }
     }
 
-    /// `127.0.0.1:PORT`
+    /// Returns the listen address, `127.0.0.1:PORT`.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// `http://127.0.0.1:PORT`
+    /// Returns the base URL, `http://127.0.0.1:PORT`.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
@@ -58,7 +58,7 @@ async fn serve(listener: TcpListener, servers: Vec<String>) {
         connections.spawn(async move {
             for _ in 0..servers.len() {
                 let next = counter.fetch_add(1, Ordering::Relaxed) % servers.len();
-                // One that is down refuses at once.
+                // A server that is down refuses the connection at once; try the next.
                 if let Ok(server) = TcpStream::connect(&servers[next]).await {
                     return proxy(client, server).await;
                 }
@@ -75,15 +75,15 @@ async fn proxy(client: TcpStream, server: TcpStream) {
     let (from_client, mut to_client) = client.into_split();
     let (mut from_server, to_server) = server.into_split();
     let downstream = async {
-        // A server that broke has ended: that is what the client shall see.
+        // The client sees a server error as a normal close.
         let _ = copy(&mut from_server, &mut to_client).await;
         let _ = to_client.shutdown().await;
     };
     tokio::join!(copy_upstream(from_client, to_server), downstream);
 }
 
-/// A server may answer a request and close before it has all of it: the rest is read and dropped,
-/// so that the client sees the answer.
+/// Copies client data to the server. A server may respond and close before it has read the whole
+/// request; the rest is then discarded, so that the client still gets the response.
 async fn copy_upstream(mut client: OwnedReadHalf, mut server: OwnedWriteHalf) {
     let mut chunk = vec![0; 64 << 10];
     let mut is_open = true;

@@ -1,4 +1,4 @@
-//! Several Tidings daemons that are one cluster: started together, killed, stopped, started again
+//! Test cluster of several daemons, which can be started together, and killed, frozen or restarted
 //! by name.
 //!
 //! ```no_run
@@ -6,7 +6,7 @@
 //! use tidings_tests::Cluster;
 //!
 //! let mut cluster = Cluster::of(["a", "b", "c"]).start().await;
-//! let mut alice = cluster["b"].guest("alice").await;
+//! let mut alice = cluster["b"].connect_as("alice").await;
 //! cluster["c"].kill9();
 //! # }
 //! ```
@@ -20,32 +20,31 @@ use serde_json::{Value, json};
 use crate::netns::Network;
 use crate::{DEFAULT_TIMEOUT, Node, RunningNode, SioClient, port};
 
-/// The port of every node that has an address to itself.
+/// Cluster port of nodes that run in their own network namespace.
 const CLUSTER_PORT: u16 = 7946;
 
-/// How long the slots may need to find owners and copies; a debug build on a busy machine is slow.
+/// Time allowed for all slots to get owners and replicas. A debug build on a busy machine is slow.
 const SLOT_ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What every node's clients can subscribe to: `subscribe:news {topic}` joins the live room
-/// `news:TOPIC`.
+/// Channel configured on every node: `subscribe:news {topic}` joins the live room `news:TOPIC`.
 const NEWS_CHANNEL_CONFIG: &str = "[channels.news]\nrooms = [\"news:{topic}\"]\n";
 
-/// A cluster to be: its nodes, and what all of them are told.
+/// Builder for a test cluster.
 pub struct Cluster {
-    /// In the order of their start.
+    /// Nodes in start order.
     nodes: Vec<(&'static str, Node)>,
-    /// The text of the key that they share.
+    /// Contents of the shared cluster key file.
     key: String,
 }
 
-/// A running cluster. Its nodes are found by name, `cluster["a"]`.
+/// A running cluster. Index it by node name: `cluster["a"]`.
 pub struct RunningCluster {
     nodes: Vec<(&'static str, RunningNode)>,
     key: String,
 }
 
 impl Cluster {
-    /// Nodes of these names, on loopback.
+    /// Creates a cluster of nodes with these names, on loopback.
     pub fn of<const N: usize>(names: [&'static str; N]) -> Cluster {
         let key = new_key();
         let node = |name| (name, cluster_node(name, &key).config("cluster.size", N));
@@ -55,7 +54,7 @@ impl Cluster {
         }
     }
 
-    /// Puts each node into a namespace of a network, in order.
+    /// Runs each node in a namespace of `network`, in order.
     pub fn in_network(mut self, network: &Network) -> Cluster {
         for (index, (_, node)) in self.nodes.iter_mut().enumerate() {
             let old = std::mem::take(node);
@@ -70,7 +69,7 @@ impl Cluster {
         self
     }
 
-    /// Sets a key of the configuration file of every node.
+    /// Sets a configuration key on every node.
     pub fn config(mut self, key: &str, value: impl Into<Value>) -> Cluster {
         let value = value.into();
         for (_, node) in &mut self.nodes {
@@ -79,7 +78,7 @@ impl Cluster {
         self
     }
 
-    /// Appends tables to the configuration file of every node.
+    /// Appends TOML tables to every node's configuration file.
     pub fn tables(mut self, toml: &str) -> Cluster {
         for (_, node) in &mut self.nodes {
             *node = std::mem::take(node).tables(toml);
@@ -87,7 +86,7 @@ impl Cluster {
         self
     }
 
-    /// Lets each node be reached by the others elsewhere than where it listens.
+    /// Sets each node's `cluster.advertise` address, in order.
     pub fn advertise(mut self, addresses: &[String]) -> Cluster {
         for ((_, node), address) in self.nodes.iter_mut().zip(addresses) {
             *node = std::mem::take(node).config("cluster.advertise", address.clone());
@@ -95,7 +94,7 @@ impl Cluster {
         self
     }
 
-    /// Starts the first, then all others at once, and waits until all know each other.
+    /// Starts the first node, then all others in parallel, and waits until all are in sync.
     pub async fn start(self) -> RunningCluster {
         let mut nodes = self.nodes.into_iter();
         let (name, node) = nodes.next().expect("a cluster has a node");
@@ -113,11 +112,11 @@ impl Cluster {
             .collect();
         for (_, node) in &mut all {
             let own = node.cluster_address().to_owned();
-            // One that listens on a port of the system's choice comes back on the same.
+            // Pin the port, so that the node restarts on the same one.
             if own.starts_with("127.") {
                 node.reconfigure("cluster.listen", own);
             }
-            // Itself it need not ask, and one alone has nobody to ask.
+            // Seed each node with all other nodes, but not with itself.
             let others = addresses
                 .iter()
                 .filter(|address| **address != node.cluster_address());
@@ -134,7 +133,7 @@ impl Cluster {
 }
 
 impl RunningCluster {
-    /// A further node of the cluster, to be configured and started.
+    /// Returns a builder for an additional node, seeded with the existing ones.
     pub fn new_member(&self, name: &str) -> Node {
         let addresses: Vec<&str> = self
             .nodes
@@ -144,32 +143,32 @@ impl RunningCluster {
         cluster_node(name, &self.key).config("cluster.seeds", json!(addresses))
     }
 
-    /// A node that has started is one of the cluster's from here on.
+    /// Adds a running node under `name`.
     pub fn add(&mut self, name: &'static str, node: RunningNode) {
         self.nodes.push((name, node));
     }
 
-    /// The text of the key that all had at the start.
+    /// Returns the cluster key that all nodes started with.
     pub fn key(&self) -> &str {
         &self.key
     }
 
-    /// Gives a node another key file for its next start.
+    /// Replaces a node's key file. Takes effect at its next start.
     pub fn change_key(&mut self, name: &str, key: &str) {
         self[name].replace_file("cluster.key", key);
     }
 
-    /// The names of all nodes.
+    /// Returns the names of all nodes.
     pub fn names(&self) -> Vec<&'static str> {
         self.nodes.iter().map(|(name, _)| *name).collect()
     }
 
-    /// Waits until every node knows every other and their rooms; returns how long that took.
+    /// Waits until every node is linked to every other and knows its rooms. Returns the time taken.
     pub async fn wait_for_sync(&self) -> Duration {
         self.wait_for_sync_without(&[]).await
     }
 
-    /// The same of all nodes but some, which the others take for gone.
+    /// Like [`Self::wait_for_sync`], but the `excluded` nodes must be considered dead by the rest.
     pub async fn wait_for_sync_without(&self, excluded: &[&str]) -> Duration {
         let started_at = Instant::now();
         loop {
@@ -196,7 +195,7 @@ impl RunningCluster {
         }
     }
 
-    /// Waits until a node takes a peer for gone, or there again; returns how long that took.
+    /// Waits until `observer` considers `peer` alive or dead, as given. Returns the time taken.
     pub async fn wait_for_peer_liveness(
         &self,
         observer: &str,
@@ -214,8 +213,8 @@ impl RunningCluster {
         started_at.elapsed()
     }
 
-    /// Waits until every slot has an owner that all these nodes agree on and that is one of them,
-    /// with as many copies as there are to be; returns how long that took.
+    /// Waits until `nodes` agree that every slot is owned by one of them and is fully replicated.
+    /// Returns the time taken.
     pub async fn wait_for_slot_owners(&self, nodes: &[&str]) -> Duration {
         let started_at = Instant::now();
         loop {
@@ -235,8 +234,8 @@ impl RunningCluster {
         }
     }
 
-    /// Gives the nodes, which know each other, the time to agree on who counts what: it follows
-    /// what is known of the others with the next rounds of gossip.
+    /// Sleeps until the nodes can be expected to agree on which of them owns each rate-limit
+    /// counter. That follows membership within a few gossip rounds.
     pub async fn wait_for_counter_owners(&self) {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -265,7 +264,7 @@ impl RunningCluster {
 }
 
 impl Drop for RunningCluster {
-    /// All drain at once: each waits for what the others still have to say to it.
+    /// Drains all nodes in parallel, since each waits for messages from the others.
     fn drop(&mut self) {
         for (_, node) in &self.nodes {
             node.signal_term_if_running();
@@ -289,7 +288,8 @@ impl IndexMut<&str> for RunningCluster {
     }
 }
 
-/// Whether these answers about slots, one of each node, agree on owners among the nodes.
+/// Returns whether the slot views, one per node, agree on owners among `nodes` and show no
+/// under-replicated slots.
 fn owners_agree(views: &[Value], nodes: &[&str]) -> bool {
     let owners = |slots: &Value| {
         let slots = slots["slots"].as_array().expect("a list");
@@ -305,7 +305,7 @@ fn owners_agree(views: &[Value], nodes: &[&str]) -> bool {
             .all(|(name, _)| nodes.iter().any(|node| name == node))
 }
 
-/// How many slots each node owns, and the figures.
+/// Summarizes a slot view for failure messages: slots per owner, and the metrics.
 fn slot_summary(slots: &Value) -> Value {
     let mut counts = std::collections::BTreeMap::<String, u32>::new();
     for slot in slots["slots"].as_array().into_iter().flatten() {
@@ -315,21 +315,22 @@ fn slot_summary(slots: &Value) -> Value {
 }
 
 impl RunningNode {
-    /// Who owns which slot of recoverable rooms, as this node sees it.
+    /// Returns this node's view of slot ownership (`GET /api/v1/cluster/slots`).
     pub async fn slots(&self) -> Value {
         let (status, slots) = self.api("GET", "/api/v1/cluster/slots", Value::Null).await;
         assert_eq!(status, 200, "{slots}");
         slots
     }
 
-    /// The cluster as this node sees it.
+    /// Returns this node's view of the cluster (`GET /api/v1/cluster`).
     pub async fn cluster_status(&self) -> Value {
         let (status, view) = self.api("GET", "/api/v1/cluster", Value::Null).await;
         assert_eq!(status, 200, "{view}");
         view
     }
 
-    /// A peer as this node sees it: the latest start that is known; `null` if there is none.
+    /// Returns this node's status entry for the latest generation of `peer`, or `null` if it has
+    /// none.
     pub async fn peer_status(&self, peer: &str) -> Value {
         let view = self.cluster_status().await;
         let peers = view["peers"].as_array().cloned().unwrap_or_default();
@@ -338,13 +339,13 @@ impl RunningNode {
         latest.unwrap_or_default()
     }
 
-    /// A client of a node that takes everybody at their word.
+    /// Connects a client as `user`, on a node with authentication disabled.
     pub async fn connect_as(&self, user: &str) -> SioClient {
         let connecting = self.client().auth(json!({"userId": user}));
         connecting.connect().await.expect("anybody may connect")
     }
 
-    /// The same, subscribed to `news:TOPIC`.
+    /// Connects a client as `user` and subscribes it to `news:TOPIC`.
     pub async fn news_subscriber(&self, user: &str, topic: &str) -> SioClient {
         let mut client = self.connect_as(user).await;
         client.subscribe_news(topic).await;
@@ -359,12 +360,12 @@ impl SioClient {
     }
 }
 
-/// The text of a new key.
+/// Generates a cluster key.
 pub fn new_key() -> String {
     Node::new().run_ok(&["cluster", "key"], "")
 }
 
-/// A node of a cluster on loopback, which takes clients at their word and limits nobody.
+/// Returns a builder for a cluster node on loopback, without authentication or per-user limits.
 pub fn cluster_node(name: &str, key: &str) -> Node {
     let node = Node::new();
     let key = node.file("cluster.key", key);

@@ -1,6 +1,7 @@
-//! The conformance server; with `TIDINGS_REFERENCE=1`, the reference implementation in its place,
-//! which proves the tests themselves; with `TIDINGS_CLUSTERED=1`, three servers that are one cluster,
-//! behind a balancer that sends each connection to the next.
+//! Runs the conformance server.
+//!
+//! `TIDINGS_REFERENCE=1` runs the reference implementation instead, which validates the tests
+//! themselves. `TIDINGS_CLUSTERED=1` runs a cluster of three behind a round-robin load balancer.
 
 use std::fs;
 use std::path::Path;
@@ -14,25 +15,25 @@ use crate::cluster::new_key;
 use crate::port;
 use crate::process::Process;
 
-/// What the server announces once it listens; the address follows.
+/// Prefix of the log line with the server's listen address.
 const LISTENING_PREFIX: &str = "listening on ";
 
-/// What it announces before that if it is one of several; its address for the others follows.
+/// Prefix of the log line with the server's cluster address, printed before the listen address.
 const CLUSTER_ADDRESS_PREFIX: &str = "cluster at ";
 
-/// A debug build on a busy machine is slow.
+/// Time allowed for startup. A debug build on a busy machine is slow.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the server serves.
+/// Handler and timeouts of the conformance server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Profile {
-    /// What the official suites expect: echo engine, two namespaces, short timers.
+    /// Setup expected by the official suites: an echo engine, two namespaces, and short timeouts.
     Suite,
-    /// The same with usual timers, for what a busy machine takes long for.
+    /// Like `Suite` with the default timeouts, for tests that are slow on a busy machine.
     Patient,
-    /// Pings as often as `Suite`, but no timer ends a connection within a test's patience.
+    /// Pings as often as `Suite`, but no timeout closes a connection during a test.
     Lenient,
-    /// For black-box client drivers, with the control API.
+    /// Handler with the control API, for black-box client drivers.
     Kit,
 }
 
@@ -47,20 +48,20 @@ impl Profile {
     }
 }
 
-/// A running conformance server, or several that pass for one.
+/// A running conformance server, or a cluster of them behind one address.
 pub struct ConformanceServer {
-    /// End with the value, and before the folder of their logs.
+    /// Declared first, so that they stop before their log directory is removed.
     processes: Vec<Process>,
-    /// `127.0.0.1:PORT`
+    /// Address for clients, `127.0.0.1:PORT`.
     address: String,
-    /// Before them, if they are several.
+    /// Load balancer in front of a cluster.
     _balancer: Option<Balancer>,
-    /// Holds the logs.
+    /// Temporary directory for the logs.
     _dir: TempDir,
 }
 
 impl ConformanceServer {
-    /// Starts a server of that profile on a port that the system chooses.
+    /// Starts a server with `profile` on a free port.
     pub async fn start(profile: Profile) -> ConformanceServer {
         if is_clustered() {
             return ConformanceServer::start_clustered(profile).await;
@@ -68,7 +69,7 @@ impl ConformanceServer {
         ConformanceServer::start_with(profile, &[]).await
     }
 
-    /// Starts a server with more arguments.
+    /// Starts a single server with extra arguments.
     pub async fn start_with(profile: Profile, args: &[&str]) -> ConformanceServer {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let mut process = spawn(profile, args, dir.path(), "log");
@@ -81,7 +82,7 @@ impl ConformanceServer {
         }
     }
 
-    /// Starts three servers that are one cluster, behind a balancer.
+    /// Starts a cluster of three servers behind a load balancer.
     pub async fn start_clustered(profile: Profile) -> ConformanceServer {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         fs::write(dir.path().join("key"), new_key()).expect("the folder can be written");
@@ -114,22 +115,22 @@ impl ConformanceServer {
         }
     }
 
-    /// `127.0.0.1:PORT`
+    /// Returns the address for clients, `127.0.0.1:PORT`.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// `http://127.0.0.1:PORT`
+    /// Returns the base URL, `http://127.0.0.1:PORT`.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// Its output so far.
+    /// Returns the output of all processes so far.
     pub fn log(&self) -> String {
         self.processes.iter().map(Process::log).collect()
     }
 
-    /// Panics, with the log, if it ended.
+    /// Panics with the log if a server has exited.
     pub fn assert_alive(&mut self) {
         for process in &mut self.processes {
             process.assert_alive();
@@ -138,7 +139,8 @@ impl ConformanceServer {
 }
 
 impl Drop for ConformanceServer {
-    /// Stops all servers at once. Stopped in turn, each would first hand its slots over to the rest.
+    /// Stops all servers at once. Stopped in turn, each would first hand its slots over to the
+    /// rest.
     fn drop(&mut self) {
         for process in self.processes.iter().filter(|it| it.is_running()) {
             process.signal_term();
@@ -146,12 +148,12 @@ impl Drop for ConformanceServer {
     }
 }
 
-/// True when the tests run against the reference implementation.
+/// Returns whether the tests run against the reference implementation.
 pub fn is_reference() -> bool {
     std::env::var_os("TIDINGS_REFERENCE").is_some_and(|value| value == "1")
 }
 
-/// True when the tests run against a cluster of three.
+/// Returns whether the tests run against a cluster of three.
 pub fn is_clustered() -> bool {
     std::env::var_os("TIDINGS_CLUSTERED").is_some_and(|value| value == "1")
 }
@@ -169,7 +171,7 @@ fn spawn(profile: Profile, args: &[&str], dir: &Path, log: &str) -> Process {
     Process::spawn("the server", command, &dir.join(log))
 }
 
-/// Waits for an address that the server announces.
+/// Waits for a log line that starts with `prefix`, and returns the address after it.
 async fn wait_for_address(process: &mut Process, prefix: &str) -> String {
     let address = |log: &str| {
         let (complete_lines, _) = log.rsplit_once('\n')?;
@@ -199,7 +201,7 @@ fn tidings_command() -> Command {
             )
         });
     let mut command = Command::new(path);
-    // The server would take it for a setting.
+    // The server would parse this variable as a setting.
     command.env_remove("TIDINGS_CLUSTERED");
     command
 }

@@ -1,4 +1,5 @@
-//! Engine.IO over long polling: one request each, packets as they are on the wire.
+//! Low-level Engine.IO client over HTTP long polling. Each call makes one request, with raw
+//! packets.
 
 use serde_json::Value;
 
@@ -7,23 +8,23 @@ use crate::raw_http::{RawHttp, Response};
 /// Separates packets in a payload.
 pub const SEPARATOR: char = '\u{1e}';
 
-/// A session over polling.
+/// An Engine.IO session over long polling.
 pub struct EnginePolling {
-    /// `127.0.0.1:PORT`
+    /// Server address, `127.0.0.1:PORT`.
     address: String,
-    /// `/socket.io/`
+    /// Endpoint path, such as `/socket.io/`.
     path: String,
-    /// The engine's session id.
+    /// Engine.IO session id.
     sid: String,
 }
 
 impl EnginePolling {
-    /// Opens a session; gives the handshake too.
+    /// Opens a session, and returns it with the handshake data.
     pub async fn open(address: &str, path: &str) -> (EnginePolling, Value) {
         EnginePolling::open_with(address, path, &[]).await
     }
 
-    /// The same with headers in the first request.
+    /// Like [`Self::open`], with extra headers on the handshake request.
     pub async fn open_with(
         address: &str,
         path: &str,
@@ -52,7 +53,7 @@ impl EnginePolling {
         )
     }
 
-    /// The same session, its requests sent to another address.
+    /// Returns a handle to the same session that sends its requests to `address`.
     pub fn with_address(&self, address: &str) -> EnginePolling {
         EnginePolling {
             address: address.to_owned(),
@@ -61,27 +62,27 @@ impl EnginePolling {
         }
     }
 
-    /// The engine's session id.
+    /// Returns the Engine.IO session id.
     pub fn sid(&self) -> &str {
         &self.sid
     }
 
-    /// Path and query of this session's requests.
+    /// Returns the path and query of this session's requests.
     pub fn target(&self) -> String {
         format!("{}?EIO=4&transport=polling&sid={}", self.path, self.sid)
     }
 
-    /// Query for a WebSocket that upgrades this session.
+    /// Returns the query string for upgrading this session to a WebSocket.
     pub fn upgrade_query(&self) -> String {
         format!("EIO=4&transport=websocket&sid={}", self.sid)
     }
 
-    /// One GET, whatever its answer.
+    /// Sends one GET and returns the response, whatever its status.
     pub async fn get(&self) -> Response {
         RawHttp::get(&self.address, &self.target()).await
     }
 
-    /// One POST, whatever its answer.
+    /// Sends one POST and returns the response, whatever its status.
     pub async fn post(&self, body: impl AsRef<[u8]>) -> Response {
         let headers = [("Content-Type", "text/plain;charset=UTF-8")];
         RawHttp::once(
@@ -94,7 +95,7 @@ impl EnginePolling {
         .await
     }
 
-    /// Posts packets and checks that they were taken.
+    /// Posts packets and asserts that the server accepted them.
     pub async fn send(&self, packets: &[&str]) {
         let response = self.post(packets.join(&SEPARATOR.to_string())).await;
         assert_eq!(
@@ -104,7 +105,7 @@ impl EnginePolling {
         );
     }
 
-    /// Polls once; gives the packets of the answer.
+    /// Polls once and returns the packets received.
     pub async fn poll(&self) -> Vec<String> {
         let response = self.get().await;
         assert_eq!(
@@ -120,7 +121,7 @@ impl EnginePolling {
             .collect()
     }
 
-    /// Sends a GET and leaves it hanging.
+    /// Sends a GET without waiting for the response.
     pub async fn start_get(&self) -> RawHttp {
         let mut http = RawHttp::connect(&self.address).await;
         http.send_request("GET", &self.target(), &[], b"")

@@ -1,4 +1,5 @@
-//! Engine.IO over WebSocket: packets as they are on the wire, no pong sent unasked.
+//! Low-level Engine.IO client over WebSocket. Exposes raw packets and does not answer pings
+//! automatically.
 
 use std::time::{Duration, Instant};
 
@@ -16,50 +17,49 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use crate::DEFAULT_TIMEOUT;
 use crate::raw_http::Stream;
 
-/// One WebSocket connection.
+/// An Engine.IO connection over WebSocket.
 pub struct EngineWs {
-    /// The frames under the packets.
     stream: WebSocketStream<Box<dyn Stream>>,
 }
 
-/// What a connection brings.
+/// A message or close received from the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Incoming {
-    /// A text packet, its type digit first.
+    /// A text packet, starting with its type digit.
     Text(String),
     /// A binary message.
     Binary(Bytes),
-    /// The end, with the close frame's code and reason if there was one.
+    /// The connection closed, with the close frame's code and reason if one was sent.
     Closed(Option<(u16, String)>),
 }
 
-/// An upgrade that was answered by something else than 101.
+/// A WebSocket upgrade that did not get a 101 response.
 #[derive(Debug)]
 pub struct UpgradeError {
-    /// HTTP status; 0 when the connection just closed, or nobody took it.
+    /// HTTP status, or 0 if the connection failed or closed without a response.
     pub status: u16,
-    /// The answer's body.
+    /// Response body, or the error text if there was no response.
     pub body: String,
-    /// Value of `Retry-After`.
+    /// Value of the `Retry-After` header.
     pub retry_after: Option<String>,
 }
 
 impl EngineWs {
-    /// Opens `path?EIO=4&transport=websocket` at `address`, taking the open packet.
+    /// Connects to `path?EIO=4&transport=websocket` at `address`, and reads the open packet.
     pub async fn open(address: &str, path: &str) -> (EngineWs, Value) {
         let mut ws = EngineWs::connect(address, path, "EIO=4&transport=websocket").await;
         let handshake = ws.handshake().await;
         (ws, handshake)
     }
 
-    /// Connects with that query; panics if the upgrade is refused.
+    /// Connects with the given query. Panics if the upgrade is rejected.
     pub async fn connect(address: &str, path: &str, query: &str) -> EngineWs {
         EngineWs::try_connect(address, path, query, &[])
             .await
             .unwrap_or_else(|error| panic!("{path}?{query} was refused: {error:?}"))
     }
 
-    /// Connects with that query and those headers.
+    /// Connects with the given query and headers.
     pub async fn try_connect(
         address: &str,
         path: &str,
@@ -79,7 +79,7 @@ impl EngineWs {
         EngineWs::from_stream(Box::new(stream), address, path, query, headers).await
     }
 
-    /// Upgrades a stream that was made elsewhere.
+    /// Performs the WebSocket upgrade on an existing stream.
     pub async fn from_stream(
         stream: Box<dyn Stream>,
         host: &str,
@@ -100,7 +100,7 @@ impl EngineWs {
         }
     }
 
-    /// Takes the open packet; gives its JSON.
+    /// Reads the open packet and returns its JSON.
     pub async fn handshake(&mut self) -> Value {
         let packet = self.text().await;
         let json = packet
@@ -112,7 +112,7 @@ impl EngineWs {
     /// Sends a text packet.
     pub async fn send(&mut self, packet: impl Into<String>) {
         let packet: String = packet.into();
-        // A peer that closed is noticed by whoever reads next.
+        // The next read reports a closed connection.
         let _ = self.stream.send(Message::text(packet)).await;
     }
 
@@ -122,8 +122,7 @@ impl EngineWs {
         let _ = self.stream.send(Message::binary(message)).await;
     }
 
-    /// Sends a WebSocket ping, which is none of Engine.IO's, and waits for its pong; what comes
-    /// before that is dropped.
+    /// Sends a WebSocket (not Engine.IO) ping and waits for the pong, discarding other messages.
     pub async fn ping(&mut self) {
         let _ = self.stream.send(Message::Ping(Bytes::new())).await;
         let pong =
@@ -133,14 +132,14 @@ impl EngineWs {
             .unwrap_or_else(|_| panic!("no pong came within {DEFAULT_TIMEOUT:?}"));
     }
 
-    /// What comes next, within the usual deadline.
+    /// Returns the next message or the close. Panics after `DEFAULT_TIMEOUT`.
     pub async fn recv(&mut self) -> Incoming {
         timeout(DEFAULT_TIMEOUT, self.next())
             .await
             .unwrap_or_else(|_| panic!("nothing came within {DEFAULT_TIMEOUT:?}"))
     }
 
-    /// The next packet, which must be text.
+    /// Returns the next packet, which must be text.
     pub async fn text(&mut self) -> String {
         match self.recv().await {
             Incoming::Text(text) => text,
@@ -148,7 +147,7 @@ impl EngineWs {
         }
     }
 
-    /// The next text packet that is no ping; pings are answered.
+    /// Returns the next text packet other than a ping. Answers pings.
     pub async fn text_skipping_pings(&mut self) -> String {
         let started_at = Instant::now();
         loop {
@@ -164,7 +163,7 @@ impl EngineWs {
         }
     }
 
-    /// Sends a text packet, to which `due` must be the next answer; pings do not count.
+    /// Sends a text packet and asserts that the next packet, apart from pings, is `expected`.
     pub async fn assert_reply(&mut self, packet: impl Into<String>, expected: &str) {
         let packet: String = packet.into();
         self.send(packet.as_str()).await;
@@ -175,7 +174,7 @@ impl EngineWs {
         );
     }
 
-    /// The next packet, which must be a binary message.
+    /// Returns the next packet, which must be binary.
     pub async fn binary(&mut self) -> Bytes {
         match self.recv().await {
             Incoming::Binary(bytes) => bytes,
@@ -183,7 +182,8 @@ impl EngineWs {
         }
     }
 
-    /// Waits for the end, letting pings pass unanswered; any other packet fails the test.
+    /// Waits for the connection to close, and returns the close frame. Ignores pings; panics on any
+    /// other packet.
     pub async fn wait_for_close(&mut self) -> Option<(u16, String)> {
         let started_at = Instant::now();
         loop {
@@ -199,19 +199,19 @@ impl EngineWs {
         }
     }
 
-    /// Checks that nothing comes for `duration`.
+    /// Asserts that nothing arrives for `duration`.
     pub async fn assert_silent_for(&mut self, duration: Duration) {
         if let Ok(incoming) = timeout(duration, self.next()).await {
             panic!("nothing was due for {duration:?}, came {incoming:?}");
         }
     }
 
-    /// Cuts the connection with no close frame.
+    /// Drops the connection without a close frame.
     pub fn drop_connection(self) {
         drop(self);
     }
 
-    /// Cancel-safe: a message is either given or left.
+    /// Returns the next message or the close, without a timeout. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Incoming {
         loop {
             return match self.stream.next().await {

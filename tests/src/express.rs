@@ -1,4 +1,4 @@
-//! A small application of Express, express-session and connect-mongo beside a node.
+//! A small Express application with express-session and connect-mongo, to run next to a node.
 
 use serde_json::json;
 
@@ -6,29 +6,30 @@ use crate::node::SessionCreds;
 use crate::script::RunningScript;
 use crate::{RawHttp, Script};
 
-/// The secrets that sign the application's cookies, the first one signing. A node needs the same.
+/// Cookie secrets of the application; the first one signs. The node needs the same list.
 pub const COOKIE_SECRETS: [&str; 2] = ["the secret of this year", "the secret of last year"];
 
-/// What the application encrypts sessions with, where it does.
+/// Key for encrypting sessions, when encryption is enabled.
 pub const SESSION_ENCRYPTION_KEY: &str = "what sessions are encrypted with";
 
-/// The running application; it ends with the value.
+/// The running application, killed on drop.
 pub struct ExpressApp {
     _script: RunningScript,
     address: String,
 }
 
-/// Somebody who has logged in there.
+/// Credentials of a user who logged in to the application.
 #[derive(Debug, Clone)]
 pub struct WebLogin {
-    /// For `auth` of a CONNECT.
+    /// Session credentials for the `auth` payload of a CONNECT.
     pub session: SessionCreds,
     /// `connect.sid=…`, for a `Cookie` header.
     pub cookie: String,
 }
 
 impl ExpressApp {
-    /// Starts it on a database; `args` are those of `tests/clients/express.mjs`.
+    /// Starts the application on the database at `uri`. `args` are passed to
+    /// `tests/clients/express.mjs`.
     pub async fn start(uri: &str, args: &[&str]) -> ExpressApp {
         let script = Script::node("express.mjs").arg(uri);
         let script = script.args(args.iter().copied());
@@ -58,17 +59,17 @@ impl ExpressApp {
         }
     }
 
-    /// Logs out: the session is destroyed.
+    /// Logs out, which destroys the session.
     pub async fn logout(&self, login: &WebLogin) {
         self.assert_status("POST", "/logout", login, 204).await;
     }
 
-    /// Keeps the session and takes the user out of it.
+    /// Removes the user from the session without destroying it.
     pub async fn clear_session_user(&self, login: &WebLogin) {
         self.assert_status("POST", "/leave", login, 204).await;
     }
 
-    /// Visits a page, which moves the session's end.
+    /// Requests a page, which extends the session's expiry.
     pub async fn touch_session(&self, login: &WebLogin) {
         self.assert_status("GET", "/touch", login, 200).await;
     }

@@ -1,4 +1,4 @@
-//! A stand-in for systemd: the socket that a service tells of itself on (`sd_notify(3)`).
+//! A fake systemd: the socket to which a service sends `sd_notify(3)` messages.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,16 +9,16 @@ use tokio::time::timeout;
 
 use crate::{DEFAULT_TIMEOUT, Node};
 
-/// Hears what one node says of itself.
+/// Receives the `sd_notify` messages of one node.
 pub struct FakeSystemd {
     socket: UnixDatagram,
     path: PathBuf,
-    /// The socket's folder.
+    /// Temporary directory that contains the socket.
     _dir: TempDir,
 }
 
 impl FakeSystemd {
-    /// One that nobody talks to yet.
+    /// Binds a new notification socket.
     pub fn new() -> FakeSystemd {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let path = dir.path().join("notify");
@@ -30,20 +30,20 @@ impl FakeSystemd {
         }
     }
 
-    /// Has a node talk to it, and be fed its watchdog within the time given.
+    /// Configures `node` to notify this socket, with the given watchdog timeout.
     pub fn attach(&self, node: Node, watchdog: Duration) -> Node {
         node.env("NOTIFY_SOCKET", path_str(&self.path))
             .env("WATCHDOG_USEC", &watchdog.as_micros().to_string())
     }
 
-    /// The next message: lines such as `READY=1`.
+    /// Returns the next message, which consists of lines such as `READY=1`.
     pub async fn next(&self) -> String {
         self.next_within(DEFAULT_TIMEOUT)
             .await
             .expect("the node says something")
     }
 
-    /// The next message, if one comes in time.
+    /// Returns the next message, or `None` if none arrives within `time`.
     pub async fn next_within(&self, time: Duration) -> Option<String> {
         let mut message = [0; 4096];
         let received = timeout(time, self.socket.recv(&mut message)).await.ok()?;
@@ -51,7 +51,7 @@ impl FakeSystemd {
         Some(String::from_utf8_lossy(&message[..length]).into_owned())
     }
 
-    /// Waits for a message with this line; gives all of it.
+    /// Waits for a message that contains `line`, and returns the whole message.
     pub async fn expect(&self, line: &str) -> String {
         loop {
             let message = self.next().await;

@@ -1,4 +1,4 @@
-//! An application's server that is told of clients by hooks, and does as a test says.
+//! A mock webhook server with scripted responses and fault injection.
 
 use std::{
     convert::Infallible,
@@ -16,23 +16,23 @@ use tokio::{net::TcpListener, task::JoinSet};
 
 use crate::{DEFAULT_TIMEOUT, eventually};
 
-/// What is answered to an event: the members of its result.
+/// Maps an event to the fields of its result.
 type Responder = dyn Fn(&Value) -> Value + Send + Sync;
 
-/// One request, as it came.
+/// A recorded webhook request.
 #[derive(Clone, Debug)]
 pub struct HookRequest {
-    /// Path and query of its URL.
+    /// Path and query of the request URL.
     pub path: String,
-    /// The header `Tidings-Signature`.
+    /// Value of the `Tidings-Signature` header.
     pub signature: String,
-    /// The body.
+    /// Raw request body.
     pub body: Bytes,
-    /// Its events.
+    /// Events parsed from the body.
     pub events: Vec<Value>,
 }
 
-/// The server. It ends with this.
+/// A running mock webhook server, stopped on drop.
 pub struct HookServer {
     address: String,
     state: Arc<State>,
@@ -42,14 +42,16 @@ pub struct HookServer {
 struct State {
     responder: Box<Responder>,
     requests: Mutex<Vec<HookRequest>>,
-    /// What goes wrong: a status, and for how many requests; then how long each answer takes.
+    /// Injected faults: an error status, the number of requests that still get it, and a delay per
+    /// response.
     faults: Mutex<(u16, usize, Duration)>,
-    /// How long each event takes besides, one after the other.
+    /// Additional delay for each event in a request.
     per_event_delay: Mutex<Duration>,
 }
 
 impl HookServer {
-    /// A server that answers each event with what this makes of it; `null` for nothing.
+    /// Starts a server that replies to each event with the result of `responder`. `null` means no
+    /// result.
     pub async fn start(responder: impl Fn(&Value) -> Value + Send + Sync + 'static) -> HookServer {
         let mut server = HookServer {
             address: "127.0.0.1:0".to_owned(),
@@ -65,12 +67,12 @@ impl HookServer {
         server
     }
 
-    /// Where it listens.
+    /// Returns the webhook URL.
     pub fn url(&self) -> String {
         format!("http://{}/hook", self.address)
     }
 
-    /// The lines of the configuration that name it, for these events.
+    /// Returns a `[[hooks]]` table that sends `events` to this server.
     pub fn config_toml(&self, events: &[&str]) -> String {
         format!(
             "[[hooks]]\nurl = 'http://{}/hook'\nevents = {events:?}\nsecret = '{SIGNING_SECRET}'\n",
@@ -78,7 +80,7 @@ impl HookServer {
         )
     }
 
-    /// Listens, at the address that it had.
+    /// Starts listening, on the previous address if there was one.
     pub async fn listen(&mut self) {
         let listener = TcpListener::bind(&self.address).await;
         let listener = listener.expect("the address is free");
@@ -86,7 +88,7 @@ impl HookServer {
         self.address = address.to_string();
         let state = self.state.clone();
         self.task = Some(tokio::spawn(async move {
-            // They end with it.
+            // Dropping the set aborts all connections.
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let state = state.clone();
@@ -100,7 +102,7 @@ impl HookServer {
         }));
     }
 
-    /// Is gone, with all connections.
+    /// Stops listening and closes all connections.
     pub async fn shutdown(&mut self) {
         if let Some(task) = self.task.take() {
             task.abort();
@@ -108,34 +110,34 @@ impl HookServer {
         }
     }
 
-    /// Answers so many requests with a status.
+    /// Responds to the next `times` requests with `status`.
     pub fn fail_next(&self, status: u16, times: usize) {
         let mut faults = lock(&self.state.faults);
         (faults.0, faults.1) = (status, times);
     }
 
-    /// Takes so long for each answer from now on.
+    /// Delays every later response by `delay`.
     pub fn set_delay(&self, delay: Duration) {
         lock(&self.state.faults).2 = delay;
     }
 
-    /// Takes so long for each event of a request from now on.
+    /// Delays every later response by `delay` for each event in the request.
     pub fn set_per_event_delay(&self, delay: Duration) {
         *lock(&self.state.per_event_delay) = delay;
     }
 
-    /// The requests that came, failed ones too.
+    /// Returns all requests received, including those answered with an error.
     pub fn requests(&self) -> Vec<HookRequest> {
         lock(&self.state.requests).clone()
     }
 
-    /// The events that came, failed ones too.
+    /// Returns all events received, including those answered with an error.
     pub fn events(&self) -> Vec<Value> {
         let requests = self.requests().into_iter();
         requests.flat_map(|request| request.events).collect()
     }
 
-    /// Waits until it was told of so many events of a name; returns them.
+    /// Waits for at least `count` events named `event`, and returns all of them.
     pub async fn wait_for_events(&self, event: &str, count: usize) -> Vec<Value> {
         let all = || {
             let events = self.events().into_iter();
@@ -158,7 +160,7 @@ impl Drop for HookServer {
     }
 }
 
-/// What requests are signed with.
+/// Secret that webhook requests are signed with.
 pub const SIGNING_SECRET: &str = "a secret of both sides";
 
 async fn handle_request(

@@ -1,30 +1,30 @@
-//! The harness of the behaviour tests: real processes, real sockets, real clients.
+//! Harness for the integration tests, which use real processes, sockets and clients.
 //!
-//! | module | for |
+//! | module | purpose |
 //! |---|---|
-//! | [`node`] | a Tidings daemon: configure, start, restart, kill, read its log |
-//! | [`cluster`] | several daemons that are one cluster |
-//! | [`balancer`] | a load balancer that remembers nobody |
-//! | [`express`] | a small application that keeps its sessions in MongoDB |
-//! | [`hooked`] | an application that is told of clients by hooks |
-//! | [`machine`] | a whole Debian with a systemd that runs |
-//! | [`manager`] | a stand-in for systemd, to which a service says how it is |
-//! | [`mongod`] | a genuine MongoDB server, and ways to make it fail |
-//! | [`pebble`], [`odd_ca`] | a CA that speaks ACME; the ways of other CAs |
-//! | [`netns`], [`relay`] | networks whose links can be cut and made bad; a slow way for UDP |
-//! | [`trader`] | the executor, and the exchange at which it trades |
-//! | [`traffic`] | many numbered events, and who must get each once |
-//! | [`conformance`] | the conformance server, or the reference implementation in its place |
-//! | [`process`] | a child process whose output is kept and whose death is noticed |
-//! | [`raw_http`] | HTTP/1.1 as bytes on a TCP stream |
-//! | [`engine_ws`], [`engine_polling`] | Engine.IO packets over either transport, nothing hidden |
-//! | [`sio`] | a small Socket.IO client that answers pings by itself |
+//! | [`node`] | configure, start, restart and kill a daemon, and read its log |
+//! | [`cluster`] | a cluster of several daemons |
+//! | [`balancer`] | a round-robin load balancer |
+//! | [`express`] | an Express application with sessions in MongoDB |
+//! | [`hook_server`] | a mock webhook server |
+//! | [`machine`] | a Debian container that runs systemd |
+//! | [`fake_systemd`] | a socket that receives `sd_notify` messages |
+//! | [`mongod`] | a real MongoDB server, with fault injection |
+//! | [`pebble`], [`quirky_ca`] | an ACME CA, and a proxy that imitates other CAs |
+//! | [`netns`], [`relay`] | networks with partitions and packet loss; a UDP relay that adds delay |
+//! | [`trader`] | the trader and its simulated exchange |
+//! | [`traffic`] | numbered events, checked for exactly-once delivery |
+//! | [`conformance`] | the conformance server, or the reference implementation |
+//! | [`process`] | a child process with captured output and crash detection |
+//! | [`raw_http`] | a byte-level HTTP/1.1 client |
+//! | [`engine_ws`], [`engine_polling`] | packet-level Engine.IO clients for both transports |
+//! | [`sio`] | a small Socket.IO client that answers pings automatically |
 //! | [`script`] | JavaScript and Python clients |
-//! | [`tls`] | a certificate authority for one test |
-//! | [`mod@unpacked`] | where Debian's programs are |
+//! | [`tls`] | a throwaway CA and server certificate |
+//! | [`tools`] | paths of third-party programs |
 //!
-//! Everything that waits does so under a deadline, and fails by panicking with what it saw: a
-//! test reads as what should happen. A process that dies by itself fails the test that started it.
+//! Every wait has a timeout and panics with what it observed, so tests only state the expected
+//! behaviour. A process that exits unexpectedly fails the test that started it.
 
 pub mod balancer;
 pub mod cluster;
@@ -75,7 +75,7 @@ pub use traffic::Traffic;
 
 use std::time::{Duration, Instant};
 
-/// Tests of one shape: the name of each, and what it awaits.
+/// Defines one async test per `name: future` pair.
 #[macro_export]
 macro_rules! cases {
     ($($(#[$about:meta])* $name:ident: $run:expr,)+) => {$(
@@ -87,13 +87,14 @@ macro_rules! cases {
     )+};
 }
 
-/// How long anything that should happen at once may take; generous, as tests share the machine.
+/// Timeout for anything that should happen promptly. Generous, because tests share the machine.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a test watches for something that must not happen.
+/// Time that a test waits to confirm that something does not happen.
 pub const SILENCE_PERIOD: Duration = Duration::from_millis(300);
 
-/// A temporary folder whose flushes do not wait behind those of other tests: in memory, if there is room.
+/// Creates a temporary directory, on tmpfs if there is enough space, so that its fsyncs do not wait
+/// for those of other tests.
 pub fn tmpfs_dir(prefix: &str) -> tempfile::TempDir {
     const TMPFS_PATH: &str = "/dev/shm";
     const MIN_FREE_BYTES: u64 = 4 << 30;
@@ -108,14 +109,14 @@ pub fn tmpfs_dir(prefix: &str) -> tempfile::TempDir {
     dir.expect("a temporary folder can be made")
 }
 
-/// Panics if as much time has passed since then.
+/// Asserts that less than `limit` has elapsed since `since`.
 #[track_caller]
 pub fn assert_within(limit: Duration, since: Instant) {
     let elapsed = since.elapsed();
     assert!(elapsed < limit, "it took {elapsed:?}");
 }
 
-/// Awaits `condition` becoming true, asking every 20 ms; panics with `what` after [`PATIENCE`].
+/// Polls `condition` every 20 ms until it is true. Panics with `what` after [`DEFAULT_TIMEOUT`].
 pub async fn eventually<F, R>(what: &str, condition: F)
 where
     F: FnMut() -> R,
@@ -124,7 +125,7 @@ where
     eventually_within(DEFAULT_TIMEOUT, what, condition).await;
 }
 
-/// Like [`eventually`], with another timeout.
+/// Like [`eventually`], with a custom timeout.
 pub async fn eventually_within<F, R>(timeout: Duration, what: &str, mut condition: F)
 where
     F: FnMut() -> R,

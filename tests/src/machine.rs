@@ -1,7 +1,8 @@
-//! A whole machine: Debian in a folder, with a systemd that runs. Needs root, `systemd-nspawn`, and
-//! what `tests/run --long` prepares: `.tools/debian`, and packages in the target folder.
+//! A Debian container that runs systemd.
 //!
-//! It shares the network of the test, so tests choose their ports.
+//! Needs root, `systemd-nspawn`, and the files that `tests/run --long` prepares: `.tools/debian`,
+//! and the packages in the target directory. The container shares the host's network, so tests must
+//! pick free ports.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,33 +11,32 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-/// How long a boot may take.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A machine. Gone with the value.
+/// A Debian root file system that can be booted as a container. Removed on drop.
 pub struct Machine {
     dir: TempDir,
-    /// What runs it, once it is booted.
+    /// The running container, once booted.
     container: Option<Container>,
 }
 
 struct Container {
     nspawn: Child,
-    /// Its first process, as the test sees it.
+    /// Host pid of the container's init process.
     init_pid: u32,
 }
 
-/// What a command came to.
+/// Exit code and output of a command.
 #[derive(Debug)]
 pub struct CommandOutput {
-    /// Its exit code; -1 if a signal ended it.
+    /// Exit code, or -1 if the command was killed by a signal.
     pub code: i32,
-    /// What it printed, on both ways.
+    /// Standard output followed by standard error.
     pub output: String,
 }
 
 impl CommandOutput {
-    /// What it printed; panics unless it went well.
+    /// Returns the output. Panics unless the exit code is 0.
     pub fn expect_success(self) -> String {
         assert_eq!(self.code, 0, "{}", self.output);
         self.output
@@ -44,7 +44,7 @@ impl CommandOutput {
 }
 
 impl Machine {
-    /// A clean one, not booted.
+    /// Creates a fresh copy of the base image, without booting it.
     pub fn new() -> Machine {
         let base = workspace().join(".tools/debian");
         assert!(
@@ -68,17 +68,17 @@ impl Machine {
         machine
     }
 
-    /// Its root folder, seen from outside.
+    /// Returns the host path of the container's root directory.
     pub fn root(&self) -> PathBuf {
         self.dir.path().join("root")
     }
 
-    /// A file of it, by its absolute path.
+    /// Maps an absolute path in the container to its host path.
     pub fn path(&self, path: &str) -> PathBuf {
         self.root().join(path.trim_start_matches('/'))
     }
 
-    /// Writes a file.
+    /// Writes a file in the container, creating its parent directories.
     pub fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
         let parent_dir = path.parent().expect("it is below the root");
@@ -86,13 +86,13 @@ impl Machine {
         fs::write(&path, text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     }
 
-    /// Reads a file; panics if there is none.
+    /// Reads a file in the container. Panics if it does not exist.
     pub fn read(&self, path: &str) -> String {
         let path = self.path(path);
         fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     }
 
-    /// Boots it and waits until systemd has done all that it had to.
+    /// Boots the container and waits until systemd has finished starting up.
     pub fn boot(&mut self) {
         let log = fs::File::create(self.dir.path().join("console")).expect("it can be made");
         let mut nspawn = Command::new("systemd-nspawn");
@@ -133,7 +133,7 @@ impl Machine {
         std::thread::sleep(Duration::from_millis(100));
     }
 
-    /// Runs a command on it: in the booted machine, or in its folder before.
+    /// Runs a command in the container, or in a chroot if it has not been booted.
     pub fn run(&self, command: &[&str]) -> CommandOutput {
         let mut outer = match &self.container {
             Some(container) => {
@@ -159,13 +159,13 @@ impl Machine {
             .run_to_end()
     }
 
-    /// A property of a unit.
+    /// Returns a property of a systemd unit.
     pub fn property(&self, unit: &str, name: &str) -> String {
         let output = self.run(&["systemctl", "show", "--value", "--property", name, unit]);
         output.expect_success().trim().to_owned()
     }
 
-    /// The main process of a unit, as the test sees it.
+    /// Returns the host pid of a unit's main process.
     pub fn main_pid(&self, unit: &str) -> u32 {
         let inner = self.property(unit, "MainPID");
         let init_pid = self.container.as_ref().expect("it is booted").init_pid;
@@ -185,7 +185,8 @@ impl Machine {
         found.parse().expect("a process id")
     }
 
-    /// Waits until a command goes well; panics with what it last said.
+    /// Retries a command until it succeeds. Panics with its last output and the journal after
+    /// `within`.
     pub fn eventually(&self, command: &[&str], within: Duration) {
         let started_at = Instant::now();
         loop {
@@ -203,13 +204,13 @@ impl Machine {
         }
     }
 
-    /// The log of the service.
+    /// Returns the journal of the `tidings` unit.
     pub fn journal(&self) -> String {
         let journal = ["journalctl", "--no-pager", "--output=cat", "--unit=tidings"];
         self.run(&journal).output
     }
 
-    /// Puts a package into it, by its version; see [`package`].
+    /// Copies a package into the container and returns its path there; see [`package`].
     pub fn copy_package(&self, package: &Path) -> String {
         let name = package.file_name().expect("a file").to_string_lossy();
         fs::copy(package, self.path("/root").join(&*name)).expect("it can be copied");
@@ -232,7 +233,7 @@ impl Drop for Machine {
             );
         }
         if let Some(mut container) = self.container.take() {
-            // All that it runs goes with its first process.
+            // Killing init kills every process in the container.
             let init_pid = i32::try_from(container.init_pid).ok();
             if let Some(init_pid) = init_pid.and_then(rustix::process::Pid::from_raw) {
                 let _ = rustix::process::kill_process(init_pid, rustix::process::Signal::KILL);
@@ -242,12 +243,12 @@ impl Drop for Machine {
     }
 }
 
-/// The node's package of a version that `tests/run --long` has built beside the running test.
+/// Returns the path of the `tidings` package of this version, built by `tests/run --long`.
 pub fn package(version: &str) -> PathBuf {
     package_of("tidings", version)
 }
 
-/// The same, for any of the programs.
+/// Like [`package`], for any program.
 pub fn package_of(program: &str, version: &str) -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
     let name = format!("{program}_{version}_");

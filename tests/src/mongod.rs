@@ -1,4 +1,4 @@
-//! A genuine MongoDB server: started, restarted, killed, made to fail.
+//! A real MongoDB server that tests can start, restart, kill and inject faults into.
 //!
 //! ```no_run
 //! # async fn f() {
@@ -10,9 +10,9 @@
 //! # }
 //! ```
 //!
-//! `MONGOD_BIN` names the program; without it, it is the one that `tests/run --setup` installs.
-//! [`Mongod::shared`] is one replica set for all tests that only read and write: each has a database
-//! of its own there. `MONGODB_TEST_URI` names another server in its place.
+//! `MONGOD_BIN` selects the binary; the default is the one that `tests/run --setup` installs.
+//! [`Mongod::shared`] gives tests that only read and write their own database on one shared
+//! replica set. `MONGODB_TEST_URI` replaces that shared server with an external one.
 
 mod fail_point;
 mod shared;
@@ -31,42 +31,41 @@ use crate::{Certificate, DEFAULT_TIMEOUT, eventually, eventually_within, port, t
 pub use fail_point::FailPoint;
 pub use shared::SharedMongo;
 
-/// What it logs once it listens.
+/// Logged by mongod once it accepts connections.
 const LISTENING_LOG_LINE: &str = "Waiting for connections";
 
-/// The name of every replica set here.
 const REPLICA_SET_NAME: &str = "rs0";
 
-/// The user with all rights of a server that asks who is there.
+/// Name and password of the superuser on servers that require authentication.
 const ROOT_CREDENTIALS: (&str, &str) = ("root", "root-password");
 
-/// Files of a server that speaks TLS, beside its data.
+/// File names of the TLS certificate and CA, next to the data directory.
 const CERTIFICATE_FILE: &str = "server.pem";
 const CA_FILE: &str = "authority.pem";
 
-/// A debug build is not what makes it slow: a machine that is busy is.
+/// Time allowed for startup, which is slow on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A running server. Dropping it ends it, and fails the test if it ended by itself.
+/// A running MongoDB server. Dropping it stops it, and fails the test if it had exited
+/// unexpectedly.
 pub struct Mongod {
-    /// Ends before `home`, which holds its data.
+    /// Declared before `dir`, so that it stops before its data is removed.
     process: Process,
     kind: ServerOptions,
     port: u16,
     dir: TempDir,
 }
 
-/// How a server runs.
+/// Startup options of a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct ServerOptions {
     replica_set: bool,
-    /// Whether it lets in only users that it knows.
     requires_auth: bool,
-    /// Whether it speaks TLS, and nothing else.
+    /// Whether the server requires TLS.
     tls: bool,
 }
 
-/// One that lets in everybody, in the clear.
+/// Options for a standalone server without authentication or TLS.
 const STANDALONE: ServerOptions = ServerOptions {
     replica_set: false,
     requires_auth: false,
@@ -74,7 +73,7 @@ const STANDALONE: ServerOptions = ServerOptions {
 };
 
 impl Mongod {
-    /// A replica set of one server, which is its primary.
+    /// Starts a single-member replica set and waits until it is primary.
     pub async fn replica_set() -> Mongod {
         Mongod::start(ServerOptions {
             replica_set: true,
@@ -83,7 +82,7 @@ impl Mongod {
         .await
     }
 
-    /// A replica set of a primary, a secondary and an arbiter, in this order.
+    /// Starts a replica set, and returns its primary, secondary and arbiter in that order.
     pub async fn with_arbiter() -> [Mongod; 3] {
         let kind = ServerOptions {
             replica_set: true,
@@ -104,7 +103,7 @@ impl Mongod {
         [one, two, three]
     }
 
-    /// A replica set of three members that can each be elected; the first is the primary.
+    /// Starts a replica set of three electable members. The first is the primary.
     pub async fn three_members() -> [Mongod; 3] {
         let launch = || {
             Mongod::launch(ServerOptions {
@@ -120,28 +119,28 @@ impl Mongod {
         members
     }
 
-    /// Has this member elected.
+    /// Makes this member the primary.
     pub async fn step_up(&self) {
         let admin = self.direct_connection().await;
         eventually_within(START_TIMEOUT, "it is elected", async || {
-            // It fails while the member lags behind.
+            // The command fails while the member is lagging.
             let _ = admin.run_command(doc! { "replSetStepUp": 1 }).await;
             is_primary(&admin).await
         })
         .await;
     }
 
-    /// A server that is no replica set, and so has no change streams.
+    /// Starts a standalone server, which has no change streams.
     pub async fn standalone() -> Mongod {
         Mongod::start(STANDALONE).await
     }
 
-    /// A server, no replica set, that lets in only users that it knows; see [`Mongod::add_user`].
+    /// Starts a standalone server that requires authentication; see [`Mongod::add_user`].
     pub async fn with_users() -> Mongod {
         Mongod::start_with_users(STANDALONE).await
     }
 
-    /// The same, over TLS and nothing else; see [`Mongod::authority_file`].
+    /// Starts a standalone server that requires authentication and TLS; see [`Mongod::ca_file`].
     pub async fn with_users_over_tls() -> Mongod {
         Mongod::start_with_users(ServerOptions {
             tls: true,
@@ -150,49 +149,49 @@ impl Mongod {
         .await
     }
 
-    /// The PEM file of the authority that its certificate is from.
+    /// Returns the path of the PEM file with the CA that issued the server's certificate.
     pub fn ca_file(&self) -> PathBuf {
         self.dir.path().join(CA_FILE)
     }
 
-    /// Adds a user of a database with this password and these roles, as `createUser` takes them.
+    /// Creates a user in `database`. `roles` has the format of `createUser`.
     pub async fn add_user(&self, database: &str, name: &str, password: &str, roles: Vec<Document>) {
         let create = doc! { "createUser": name, "pwd": password, "roles": roles };
         let result = self.database(database).await.run_command(create).await;
         result.expect("a user can be made");
     }
 
-    /// The connection string to a database of it, for those whom it lets in as they are.
+    /// Returns a connection string for `database`, without credentials.
     pub fn uri(&self, database: &str) -> String {
         format!("mongodb://{}/{database}{}", self.address(), self.options())
     }
 
-    /// `127.0.0.1:PORT`
+    /// Returns the server's address, `127.0.0.1:PORT`.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// A database of it, with all rights.
+    /// Returns a handle to a database, with superuser privileges.
     pub async fn database(&self, name: &str) -> Database {
         client(&self.root_uri()).await.database(name)
     }
 
-    /// Kills it with no goodbye. [`Mongod::start_again`] may follow.
+    /// Kills the server with SIGKILL. [`Mongod::start_again`] restarts it.
     pub fn kill9(&mut self) {
         self.process.kill9();
     }
 
-    /// Stops it in its tracks: it keeps its connections and answers nothing.
+    /// Suspends the server with SIGSTOP. Its connections stay open, but it does not respond.
     pub fn freeze(&self) {
         self.process.freeze();
     }
 
-    /// Lets it go on.
+    /// Resumes the server after [`Mongod::freeze`].
     pub fn thaw(&self) {
         self.process.thaw();
     }
 
-    /// Starts it, after its end, on the same port and data; returns when it serves.
+    /// Starts the stopped server on the same port and data, and waits until it is ready.
     pub async fn start_again(&mut self) {
         self.process = spawn(self.kind, self.port, self.dir.path());
         self.wait_until_listening(self.listen_count()).await;
@@ -201,14 +200,13 @@ impl Mongod {
         }
     }
 
-    /// Shuts it down, then starts it on the same port and data.
+    /// Shuts the server down, then starts it on the same port and data.
     pub async fn restart(&mut self) {
         self.process.term().await;
         self.start_again().await;
     }
 
-    /// Lets the primary step down; it may be elected again after `pause`, and is at the latest once
-    /// that is over.
+    /// Makes the primary step down. It becomes electable again after `duration`.
     pub async fn step_down(&self, duration: Duration) {
         let seconds = i64::try_from(duration.as_secs()).expect("a pause is short");
         let down = doc! { "replSetStepDown": seconds, "force": true };
@@ -224,7 +222,7 @@ impl Mongod {
         .await;
         let (root, password) = ROOT_CREDENTIALS;
         let create = doc! { "createUser": root, "pwd": password, "roles": ["root"] };
-        // The first user may be made by anybody on the same machine.
+        // MongoDB's localhost exception allows creating the first user without credentials.
         let first = client(&mongod.uri("")).await;
         let result = first.database("admin").run_command(create).await;
         result.expect("the first user can be made");
@@ -241,7 +239,7 @@ impl Mongod {
         mongod
     }
 
-    /// A server that listens, and is of no replica set yet.
+    /// Starts a server and waits until it listens, without initiating a replica set.
     async fn launch(kind: ServerOptions) -> Mongod {
         let dir = new_temp_dir();
         if kind.tls {
@@ -265,7 +263,7 @@ impl Mongod {
         mongod
     }
 
-    /// How often it has said that it listens.
+    /// Counts how often the server has logged that it listens.
     fn listen_count(&self) -> usize {
         self.process.log().matches(LISTENING_LOG_LINE).count()
     }
@@ -282,7 +280,7 @@ impl Mongod {
         eventually("it is the primary", async || is_primary(&admin).await).await;
     }
 
-    /// The administration of this server, whatever it is just now.
+    /// Connects directly to this server's `admin` database, whatever its replica set state.
     async fn direct_connection(&self) -> Database {
         let direct_connection = self.with_options(&["directConnection=true".to_owned()]);
         let uri = format!("mongodb://{}/{direct_connection}", self.uri_authority());
@@ -293,7 +291,7 @@ impl Mongod {
         format!("mongodb://{}/{}", self.uri_authority(), self.options())
     }
 
-    /// What a connection string ends with.
+    /// Returns the query part of a connection string.
     fn options(&self) -> String {
         let set = self
             .kind
@@ -324,12 +322,13 @@ impl Mongod {
     }
 }
 
-/// A server's folder. It flushes for each write and index, which on a busy disk would miss the node's deadlines.
+/// Creates a server's directory, on tmpfs if possible. MongoDB fsyncs for each write and index,
+/// which on a busy disk would exceed the node's timeouts.
 fn new_temp_dir() -> TempDir {
     tmpfs_dir("tidings-mongod-")
 }
 
-/// A client of a test's own: it ends with the test's runtime.
+/// Creates a client for one test. It cannot be shared, since it dies with the test's runtime.
 async fn client(uri: &str) -> Client {
     let client = Client::with_uri_str(uri).await;
     client.unwrap_or_else(|error| panic!("{uri}: {error}"))
@@ -354,8 +353,8 @@ fn spawn(kind: ServerOptions, port: u16, dir: &Path) -> Process {
 }
 
 fn command(kind: ServerOptions, port: u16, data: &Path) -> Command {
-    // Beside busy tests, MongoDB 8 at their priority needs ten seconds for half a second's work. Without the right to
-    // a higher one, `nice` says so and goes on.
+    // Raise the priority: next to busy tests, MongoDB 8 takes ten seconds for half a second of
+    // work. Without permission, `nice` prints a warning and continues.
     let mut command = Command::new("nice");
     command
         .args(["-n", "-10"])
@@ -364,20 +363,20 @@ fn command(kind: ServerOptions, port: u16, data: &Path) -> Command {
         .arg(data)
         .args(["--port", &port.to_string(), "--bind_ip", "127.0.0.1"])
         .args(["--nounixsocket", "--wiredTigerCacheSizeGB", "0.25"])
-        // Little is written to disk that nobody reads.
+        // Avoid writing diagnostics and large preallocated logs to disk.
         .args(["--setParameter", "diagnosticDataCollectionEnabled=false"])
         .args([
             "--wiredTigerEngineConfigString",
             "log=(prealloc=false,file_max=10MB)",
         ])
-        // What has expired is deleted within a second, not within a minute.
+        // Delete expired documents every second instead of every minute.
         .args(["--setParameter", "ttlMonitorSleepSecs=1"])
         .args(["--setParameter", "enableTestCommands=1"]);
     if kind.replica_set {
         command.args(["--replSet", REPLICA_SET_NAME, "--oplogSize", "64"]);
     }
     if kind.requires_auth {
-        // The fewest that it allows: a debug build is slow at them.
+        // Use the minimum iteration count, since hashing is slow in a debug build.
         command.args(["--auth", "--setParameter", "scramSHA256IterationCount=5000"]);
     }
     if kind.tls {
@@ -392,7 +391,7 @@ fn command(kind: ServerOptions, port: u16, data: &Path) -> Command {
     command
 }
 
-/// The program, as `MONGOD_BIN` or `tests/run --setup` has it.
+/// Returns the path of `mongod`: `MONGOD_BIN`, or the binary installed by `tests/run --setup`.
 pub fn binary() -> PathBuf {
     let installed = concat!(env!("CARGO_MANIFEST_DIR"), "/../.tools/mongod/bin/mongod");
     let path = std::env::var_os("MONGOD_BIN").map_or_else(|| installed.into(), PathBuf::from);
@@ -404,7 +403,7 @@ pub fn binary() -> PathBuf {
     path
 }
 
-/// Waits for something of MongoDB within the test's patience.
+/// Awaits `future`, and panics with `what` after `DEFAULT_TIMEOUT`.
 async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     let result = tokio::time::timeout(DEFAULT_TIMEOUT, future).await;
     result.unwrap_or_else(|_| panic!("not within {DEFAULT_TIMEOUT:?}: {what}"))

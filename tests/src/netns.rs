@@ -1,7 +1,7 @@
-//! A network of our own: a bridge, and a namespace for each node, whose links can be cut, healed
-//! and made bad. Needs root, `ip` and `nft`.
+//! A virtual network for partition tests: a bridge with one network namespace per node, whose links
+//! can be cut, healed and made lossy. Needs root, `ip` and `nft`.
 //!
-//! The test itself sits at the bridge: it reaches every node whatever is cut between them.
+//! The test process is attached to the bridge, so it reaches every node regardless of partitions.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -9,24 +9,24 @@ use std::process::Command;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// What names of ours begin with; the process's id follows.
+/// Prefix of all bridge and namespace names. The process id follows it.
 const NAME_PREFIX: &str = "tdn";
 
-/// Networks of this process so far.
+/// Number of networks created by this process.
 static NETWORK_COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// A bridge with namespaces. Gone with the value, also when the test panics; what a killed process
-/// left is swept up by the next.
+/// A bridge with network namespaces. Removed on drop, even after a panic. Leftovers of killed
+/// processes are removed by the next test run.
 pub struct Network {
-    /// Names the bridge and the filter's table, and begins the namespaces' names.
+    /// Name of the bridge and of the nftables table, and prefix of the namespace names.
     id: String,
-    /// The first three numbers of all its addresses.
+    /// First three octets of the /24 subnet.
     subnet: [u8; 3],
     namespaces: Vec<String>,
 }
 
 impl Network {
-    /// A network of that many namespaces.
+    /// Creates a network with `node_count` namespaces.
     pub fn of(node_count: usize) -> Network {
         static CLEANUP: Once = Once::new();
         CLEANUP.call_once(remove_stale_networks);
@@ -44,29 +44,29 @@ impl Network {
         network
     }
 
-    /// The namespace of a place.
+    /// Returns the name of the namespace at `index`.
     pub fn namespace(&self, index: usize) -> &str {
         &self.namespaces[index]
     }
 
-    /// The address of a place.
+    /// Returns the IP address of the namespace at `index`.
     pub fn address(&self, index: usize) -> Ipv4Addr {
         let last = u8::try_from(index + 1).expect("a small network");
         self.host(last)
     }
 
-    /// The address of the test itself, at the bridge.
+    /// Returns the IP address of the bridge, which is the test's own.
     pub fn bridge(&self) -> Ipv4Addr {
         self.host(254)
     }
 
-    /// Lets nothing pass between two places.
+    /// Drops all packets between two namespaces.
     pub fn cut(&self, one: usize, other: usize) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// Lets nothing pass from one place to another; the way back stays open.
+    /// Drops packets from one namespace to another, but not in the reverse direction.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         let (from, to) = (self.address(from), self.address(to));
         self.add_rule(
@@ -75,7 +75,7 @@ impl Network {
         );
     }
 
-    /// Cuts a place off from all the others.
+    /// Cuts a namespace off from all others.
     pub fn isolate(&self, index: usize) {
         let others = 0..self.namespaces.len();
         others
@@ -83,7 +83,8 @@ impl Network {
             .for_each(|other| self.cut(index, other));
     }
 
-    /// Loses that many of a hundred UDP datagrams: between places, and what places send here.
+    /// Drops `percent` percent of the UDP datagrams that namespaces send to each other or to the
+    /// test.
     pub fn set_packet_loss(&self, percent: u32) {
         for chain in ["between", "here"] {
             let rule = format!("ip protocol udp numgen random mod 100 < {percent} counter drop");
@@ -91,12 +92,12 @@ impl Network {
         }
     }
 
-    /// Everything passes again.
+    /// Removes all cuts and packet loss.
     pub fn heal(&self) {
         self.nft(&["flush", "table", "bridge", &self.id]);
     }
 
-    /// Packets dropped since the last [`Network::heal`].
+    /// Returns the number of packets dropped since the last [`Network::heal`].
     pub fn dropped_packets(&self) -> u64 {
         let table = run("nft", &["list", "table", "bridge", &self.id]);
         let counts = table.split("counter packets ").skip(1);
@@ -156,7 +157,7 @@ impl Drop for Network {
     }
 }
 
-/// Three numbers that no address of this machine begins with.
+/// Finds a /24 subnet that no interface on this machine uses.
 fn free_subnet(start: u32) -> [u8; 3] {
     let taken = ip(&["-4", "-oneline", "address", "show"]);
     let subnet = |n: u32| [10, 64 + (n >> 8 & 127) as u8, n as u8];
@@ -165,7 +166,7 @@ fn free_subnet(start: u32) -> [u8; 3] {
     free.next().expect("most are free")
 }
 
-/// Removes what processes left that are no more.
+/// Removes the namespaces and bridges of processes that no longer exist.
 fn remove_stale_networks() {
     let is_stale = |name: &str| {
         let rest = name.strip_prefix(NAME_PREFIX);

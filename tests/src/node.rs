@@ -1,4 +1,4 @@
-//! A Tidings daemon: the real binary, configured, started, restarted, killed.
+//! Configures, starts, restarts and kills the real `tidings` binary.
 //!
 //! ```no_run
 //! # async fn f() {
@@ -24,24 +24,24 @@ use crate::raw_http::{RawHttp, Response};
 use crate::sio::{Connector, RecoveryToken};
 use crate::tls::Certificate;
 
-/// The key with all scopes that every node under test knows.
+/// API key with all scopes, configured on every test node.
 pub const API_KEY: &str = "test-key-with-all-scopes";
 
-/// How long a node may take until it listens; a debug build on a busy machine is slow.
+/// Time allowed until a node listens. A debug build on a busy machine is slow.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A node to be: its configuration. By default it listens on ports that the system chooses,
-/// keeps its data in a folder that goes with the test, and drains at once.
+/// Builder for a test node. By default it listens on free ports, stores its data in a temporary
+/// directory, and drains quickly.
 pub struct Node {
-    /// Dotted keys of the configuration file, later ones winning.
+    /// Dotted keys of the configuration file, with their values.
     settings: Vec<(String, Value)>,
-    /// Tables that dotted keys cannot say, appended to the file as they are.
+    /// Raw TOML tables appended to the file, for what dotted keys cannot express.
     tables: String,
-    /// Environment variables beside the API key.
+    /// Environment variables in addition to the API key.
     env: Vec<(String, String)>,
-    /// The program and arguments that become the daemon, if it is not started as it is.
+    /// Wrapper command that execs the daemon; empty to start it directly.
     wrapper: Vec<String>,
-    /// The folder that holds configuration, data and log.
+    /// Temporary directory for the configuration, data and log.
     dir: TempDir,
 }
 
@@ -52,7 +52,7 @@ impl Default for Node {
 }
 
 impl Node {
-    /// A node with the defaults of the product, but for the harness's own needs.
+    /// Creates a node with the product's defaults, except for the settings that the harness needs.
     pub fn new() -> Node {
         let dir = tempfile::Builder::new()
             .prefix("tidings-test-")
@@ -61,7 +61,8 @@ impl Node {
         Node::in_dir(dir)
     }
 
-    /// The same, for tests of what holds only while a flush takes less than a second.
+    /// Like [`Node::new`], with its directory on tmpfs, for tests that need an fsync to take under
+    /// a second.
     pub fn in_memory() -> Node {
         Node::in_dir(crate::tmpfs_dir("tidings-test-"))
     }
@@ -80,11 +81,11 @@ impl Node {
             .config("listen.private", port::address())
             .config("limits.connections_per_minute_per_ip", 0)
             .config("drain.spread", "50ms")
-            // On a busy machine one took more than 5 s now and then.
+            // On a busy machine a drain occasionally took more than 5 s.
             .config("drain.deadline", "15s")
     }
 
-    /// Sets a key of the configuration file.
+    /// Sets a key in the configuration file.
     pub fn config(mut self, key: &str, value: impl Into<Value>) -> Node {
         self.set(key, value.into());
         self
@@ -97,7 +98,7 @@ impl Node {
         self
     }
 
-    /// Has the public listener speak TLS with this certificate.
+    /// Enables TLS on the public listener with this certificate.
     pub fn tls(self, certificate: &Certificate) -> Node {
         let chain = self.file("chain.pem", &certificate.chain);
         let key = self.file("key.pem", &certificate.key);
@@ -110,38 +111,38 @@ impl Node {
         self
     }
 
-    /// Runs it in a network namespace; see [`crate::netns`].
+    /// Runs the node in a network namespace; see [`crate::netns`].
     pub fn in_netns(self, netns: &str) -> Node {
         self.wrapper(&["ip", "netns", "exec", netns])
     }
 
-    /// Starts it by way of a program that becomes it, so that signals reach the daemon.
+    /// Starts the daemon through a wrapper command, which must exec it so that signals reach it.
     pub fn wrapper(mut self, program: &[&str]) -> Node {
         self.wrapper = program.iter().map(|&part| part.to_owned()).collect();
         self
     }
 
-    /// Writes a file beside the configuration and gives its path.
+    /// Writes a file next to the configuration file, and returns its path.
     pub fn file(&self, name: &str, contents: &str) -> String {
         let path = self.dir.path().join(name);
         fs::write(&path, contents).expect("the test's folder can be written");
         path.to_str().expect("a path in UTF-8").to_owned()
     }
 
-    /// The data folder, for tests that put something there before the start.
+    /// Returns the data directory, for tests that populate it before the start.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// Starts it and waits until it listens.
+    /// Starts the node and waits until it listens.
     pub async fn start(self) -> RunningNode {
         let mut running = self.launch();
         running.wait_until_listening().await;
         running
     }
 
-    /// Starts it and does not wait: for one that may never listen, as nobody lets it in. Whoever
-    /// has no addresses yet can look at its log and end it.
+    /// Starts the node without waiting, for nodes that may never listen because the cluster rejects
+    /// them. The addresses are unknown until [`RunningNode::wait_until_listening`] returns.
     pub fn launch(self) -> RunningNode {
         let process = self.spawn();
         RunningNode {
@@ -153,15 +154,15 @@ impl Node {
         }
     }
 
-    /// Runs it where it is expected to stop by itself; gives its status and its output.
+    /// Runs a node that is expected to exit by itself, and returns its exit status and output.
     pub async fn run_to_end(self) -> (ExitStatus, String) {
         let mut process = self.spawn();
         let status = process.wait_for_exit(START_TIMEOUT).await;
         (status, process.log())
     }
 
-    /// Runs another command of the binary (`check`, `user add …`) on this configuration, with
-    /// `input` on its standard input; gives its status, standard output and standard error.
+    /// Runs a CLI command (`check`, `user add …`) with this configuration and `input` on stdin.
+    /// Returns the exit status, stdout and stderr.
     pub fn command(&self, args: &[&str], input: &str) -> (ExitStatus, String, String) {
         self.write_config();
         let mut child = self
@@ -174,7 +175,7 @@ impl Node {
             .spawn()
             .unwrap_or_else(|e| panic!("cannot run tidings {args:?}: {e}"));
         let mut stdin = child.stdin.take().expect("it was asked for");
-        // A command that reads no input may have ended already.
+        // A command that does not read stdin may have exited already.
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
         let output = child.wait_with_output().expect("a child can be waited for");
@@ -182,14 +183,14 @@ impl Node {
         (output.status, text(&output.stdout), text(&output.stderr))
     }
 
-    /// Runs one that must go well, as [`Node::command`] does; gives its standard output.
+    /// Like [`Node::command`], but asserts success and returns only stdout.
     pub fn run_ok(&self, args: &[&str], input: &str) -> String {
         let (status, stdout, error) = self.command(args, input);
         assert!(status.success(), "{args:?}: {stdout}{error}");
         stdout
     }
 
-    /// Path of the configuration file.
+    /// Returns the path of the configuration file.
     pub fn config_path(&self) -> PathBuf {
         self.dir.path().join("tidings.toml")
     }
@@ -204,14 +205,14 @@ impl Node {
     }
 
     fn write_config(&self) {
-        // Scalars and flat arrays are written alike in JSON and TOML.
+        // Scalars and flat arrays have the same syntax in JSON and TOML.
         let mut toml: String = self
             .settings
             .iter()
             .map(|(k, v)| format!("{k} = {v}\n"))
             .collect();
         toml.push_str(&self.tables);
-        // Another command may be reading it.
+        // Replace the file atomically, since another command may be reading it.
         let dir = self.dir.path();
         let written = tempfile::NamedTempFile::new_in(dir)
             .and_then(|file| fs::write(file.path(), toml).map(|()| file));
@@ -226,7 +227,7 @@ impl Node {
         command
     }
 
-    /// The environment and the folder that it runs in.
+    /// Sets the environment and working directory of `command`.
     fn configure_command(&self, command: &mut Command) {
         for (name, _) in std::env::vars() {
             let inherited = ["PORT", "SESSION_SECRET", "DATABASE_URL"];
@@ -259,94 +260,95 @@ impl Node {
     }
 }
 
-/// A node that listens. Dropping it drains it and fails the test unless that went well.
+/// A running node. Dropping it drains it, and fails the test unless it exits cleanly.
 pub struct RunningNode {
-    /// Ends before `node`, whose folder it uses.
+    /// Declared before `node`, so that it stops before its directory is removed.
     process: Process,
-    /// What it was started with, for the next start.
+    /// Configuration, reused for restarts.
     node: Node,
-    /// `127.0.0.1:PORT` for clients.
+    /// Address of the public listener.
     public: String,
-    /// `127.0.0.1:PORT` for backends.
+    /// Address of the private listener.
     private: String,
-    /// Where other nodes reach it, if it is one of several.
+    /// Address for other nodes, if the node is in a cluster.
     cluster: Option<String>,
 }
 
-/// A session that the node knows.
+/// Credentials of a session.
 #[derive(Debug, Clone)]
 pub struct SessionCreds {
-    /// Opaque, and secret.
+    /// The opaque, secret session id.
     pub session_id: String,
-    /// Whose it is.
+    /// The user that the session belongs to.
     pub user_id: String,
 }
 
 impl SessionCreds {
-    /// The CONNECT payload that presents it.
+    /// Returns the CONNECT `auth` payload for this session.
     pub fn auth(&self) -> Value {
         json!({"sessionID": self.session_id, "userId": self.user_id})
     }
 }
 
 impl RunningNode {
-    /// Address of the public listener, `127.0.0.1:PORT`; the same after a restart.
+    /// Returns the public listener's address, `127.0.0.1:PORT`. It is stable across restarts.
     pub fn public(&self) -> &str {
         &self.public
     }
 
-    /// Address of the private listener.
+    /// Returns the private listener's address.
     pub fn private(&self) -> &str {
         &self.private
     }
 
-    /// `http://127.0.0.1:PORT`, as clients want it.
+    /// Returns the base URL for clients, `http://127.0.0.1:PORT`.
     pub fn public_url(&self) -> String {
         format!("http://{}", self.public)
     }
 
-    /// `http://127.0.0.1:PORT` of the private API.
+    /// Returns the base URL of the private API.
     pub fn private_url(&self) -> String {
         format!("http://{}", self.private)
     }
 
-    /// Where other nodes reach it; panics if it is alone.
+    /// Returns the address for other nodes. Panics if the node is not in a cluster.
     pub fn cluster_address(&self) -> &str {
         self.cluster.as_deref().expect("it is one of several")
     }
 
-    /// All output since the first start.
+    /// Returns all output since the first start.
     pub fn log(&self) -> String {
         self.process.log()
     }
 
-    /// The process id.
+    /// Returns the process id.
     pub fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// The data folder.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.node.data_dir()
     }
 
-    /// Runs another command of the binary on the same configuration, as [`Node::command`] does.
+    /// Runs a CLI command with this node's configuration; see [`Node::command`].
     pub fn command(&self, args: &[&str], input: &str) -> (ExitStatus, String, String) {
         self.node.command(args, input)
     }
 
-    /// The same for one that must go well, as [`Node::does`] does.
+    /// Runs a CLI command that must succeed; see [`Node::run_ok`].
     pub fn run_ok(&self, args: &[&str], input: &str) -> String {
         self.node.run_ok(args, input)
     }
 
-    /// A request to the private API with the test's key. A `null` body sends none.
+    /// Sends a request to the private API with [`API_KEY`], and returns the status and JSON body. A
+    /// `null` body sends no body.
     pub async fn api(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
         let response = self.api_response(method, path, &body).await;
         (response.status, response.json())
     }
 
-    /// As [`RunningNode::api`], for those who look at headers.
+    /// Like [`RunningNode::api`], but returns the whole response with its headers.
     pub async fn api_response(&self, method: &str, path: &str, body: &Value) -> Response {
         let key = format!("Bearer {API_KEY}");
         let headers = [
@@ -361,7 +363,7 @@ impl RunningNode {
         RawHttp::once(&self.private, method, path, &headers, &body).await
     }
 
-    /// A request to the private API with any key, its body as it is written and of no named type.
+    /// Sends a request to the private API with the given key, a raw body and no `Content-Type`.
     pub async fn request_with_key(
         &self,
         key: &str,
@@ -374,7 +376,7 @@ impl RunningNode {
         RawHttp::once(&self.private, method, path, &headers, body.as_bytes()).await
     }
 
-    /// A login by password, as a page does it.
+    /// Logs in with a password, as a web page would.
     pub async fn log_in(&self, user: &str, password: &str) -> Response {
         let body = json!({"username": user, "password": password}).to_string();
         let headers = [("Content-Type", "application/json")];
@@ -388,19 +390,19 @@ impl RunningNode {
         .await
     }
 
-    /// What the private API answers to a GET, whatever its status.
+    /// Sends a GET to the private API and returns the JSON body, whatever the status.
     pub async fn get(&self, path: &str) -> Value {
         self.api("GET", path, Value::Null).await.1
     }
 
-    /// A POST below `/api/v1/`; panics unless it is accepted. Gives the answer.
+    /// Posts to `path` under `/api/v1/`, asserts a 202, and returns the response body.
     pub async fn post(&self, path: &str, body: Value) -> Value {
         let (status, response) = self.api("POST", &format!("/api/v1/{path}"), body).await;
         assert_eq!(status, 202, "{path} was refused: {response}");
         response
     }
 
-    /// Emits; panics unless it is accepted. Gives the answer.
+    /// Posts an emit, asserts that it is accepted, and returns the response body.
     pub async fn emit(&self, emit: Value) -> Value {
         self.post("emit", emit).await
     }
@@ -412,30 +414,30 @@ impl RunningNode {
             .await;
     }
 
-    /// Tells a user of a trade, as a backend does.
+    /// Reports an executed trade for `user`, as a backend would.
     pub async fn post_trade(&self, user: &str, trade: Value) {
         let path = format!("users/{user}/trades/executed");
         self.post(&path, trade).await;
     }
 
-    /// The health in detail, whatever it is.
+    /// Returns the detailed health report, whatever the status.
     pub async fn health(&self) -> Value {
         self.get("/api/health/detailed").await
     }
 
-    /// The page of metrics.
+    /// Returns the Prometheus metrics page.
     pub async fn metrics(&self) -> String {
         let page = self.api_response("GET", "/metrics", &Value::Null).await;
         assert_eq!(page.status, 200, "{}", page.text());
         page.text().to_owned()
     }
 
-    /// Makes a session of `user`.
+    /// Creates a session for `user`.
     pub async fn session(&self, user: &str) -> SessionCreds {
         self.session_with(json!({"userId": user})).await
     }
 
-    /// Makes a session from a whole request body.
+    /// Creates a session from a complete request body.
     pub async fn session_with(&self, body: Value) -> SessionCreds {
         let (status, response) = self.api("POST", "/api/v1/sessions", body).await;
         assert_eq!(status, 201, "a session was refused: {response}");
@@ -446,18 +448,18 @@ impl RunningNode {
         }
     }
 
-    /// Ends a session; panics unless there was one.
+    /// Deletes a session. Panics if it does not exist.
     pub async fn end_session(&self, session: &SessionCreds) {
         let path = format!("/api/v1/sessions/{}", session.session_id);
         assert_eq!(self.api("DELETE", &path, Value::Null).await.0, 204);
     }
 
-    /// A Socket.IO client for this node, to be configured and connected.
+    /// Returns a builder for a Socket.IO client of this node.
     pub fn client(&self) -> Connector {
         Connector::to(&self.public)
     }
 
-    /// A client of `session` in `/`, connected over WebSocket.
+    /// Connects a client with `session` to `/` over WebSocket.
     pub async fn connect(&self, session: &SessionCreds) -> crate::SioClient {
         self.client()
             .auth(session.auth())
@@ -466,7 +468,7 @@ impl RunningNode {
             .expect("a valid session connects")
     }
 
-    /// The same for one that was connected before, with what that left; it may recover or not.
+    /// Connects a client that presents `recovery`. Recovery may or may not succeed.
     pub async fn reconnect(
         &self,
         session: &SessionCreds,
@@ -476,12 +478,12 @@ impl RunningNode {
         connector.connect().await.expect("a valid session connects")
     }
 
-    /// A client of a new session of `user`, connected as [`RunningNode::connected`] does it.
+    /// Creates a session for `user` and connects a client with it.
     pub async fn connect_new_session(&self, user: &str) -> crate::SioClient {
         self.connect(&self.session(user).await).await
     }
 
-    /// Changes a key for the next start.
+    /// Changes a configuration key for the next start or reload.
     pub fn reconfigure(&mut self, key: &str, value: impl Into<Value>) {
         self.node.set(key, value.into());
     }
@@ -491,30 +493,30 @@ impl RunningNode {
         self.node.tables.push_str(toml);
     }
 
-    /// Puts other tables in the place of those that were given, for the next start.
+    /// Replaces all appended tables, for the next start.
     pub fn replace_tables(&mut self, toml: &str) {
         toml.clone_into(&mut self.node.tables);
     }
 
-    /// Has it read its settings anew, as [`RunningNode::reconfigure`] has left them; gives the
-    /// command's status and all its output.
+    /// Writes the current configuration and runs `tidings reload`. Returns the command's exit
+    /// status and combined output.
     pub fn reload(&self) -> (ExitStatus, String) {
         let (status, out, err) = self.command(&["reload"], "");
         (status, out + &err)
     }
 
-    /// SIGHUP, with the settings as they are now.
+    /// Writes the current configuration and sends SIGHUP.
     pub fn signal_hup(&self) {
         self.node.write_config();
         self.process.signal_hup();
     }
 
-    /// Writes a file beside the configuration anew.
+    /// Overwrites a file next to the configuration file.
     pub fn replace_file(&self, name: &str, contents: &str) {
         self.node.file(name, contents);
     }
 
-    /// Drains it, then starts it on the same ports and data.
+    /// Drains the node, then starts it on the same ports and data.
     pub async fn restart(&mut self) {
         let status = self.term().await;
         assert!(
@@ -525,57 +527,58 @@ impl RunningNode {
         self.start_again().await;
     }
 
-    /// Kills it with no goodbye. [`RunningNode::start_again`] may follow.
+    /// Kills the node with SIGKILL. [`RunningNode::start_again`] restarts it.
     pub fn kill9(&mut self) {
         self.process.kill9();
     }
 
-    /// SIGTERM, then its exit status.
+    /// Sends SIGTERM and returns the exit status.
     pub async fn term(&mut self) -> ExitStatus {
         self.process.term().await
     }
 
-    /// Sends SIGTERM and does not wait.
+    /// Sends SIGTERM without waiting.
     pub fn signal_term(&self) {
         self.process.signal_term();
     }
 
-    /// Sends SIGTERM unless it has been ended already.
+    /// Sends SIGTERM unless the node has already been stopped.
     pub fn signal_term_if_running(&self) {
         if self.process.is_running() {
             self.process.signal_term();
         }
     }
 
-    /// Stops it in its tracks, as SIGSTOP does, until [`RunningNode::thaw`].
+    /// Suspends the node with SIGSTOP until [`RunningNode::thaw`].
     pub fn freeze(&self) {
         self.process.freeze();
     }
 
-    /// Lets it go on.
+    /// Resumes the node after [`RunningNode::freeze`].
     pub fn thaw(&self) {
         self.process.thaw();
     }
 
-    /// Waits for its end.
+    /// Waits for the node to exit, and returns its exit status.
     pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
         self.process.wait_for_exit(timeout).await
     }
 
-    /// Starts it, after its end, on the same ports and data.
+    /// Starts the stopped node on the same ports and data, and waits until it listens.
     pub async fn start_again(&mut self) {
         self.launch_again();
         self.wait_until_listening().await;
     }
 
-    /// Starts it again without waiting, for new nodes that are not ready until they have met.
+    /// Restarts the stopped node without waiting, for new nodes that only become ready once they
+    /// meet.
     pub fn launch_again(&mut self) {
         self.node.set("listen.public", json!(self.public));
         self.node.set("listen.private", json!(self.private));
         self.process = self.node.spawn();
     }
 
-    /// Waits until it listens, after [`Node::launch`].
+    /// Waits until the node listens, after [`Node::launch`].
     pub async fn wait_until_listening(&mut self) {
         let path = self.node.listening_path();
         let listening = self
@@ -596,13 +599,13 @@ impl RunningNode {
     }
 }
 
-/// The hash of a password, as the configuration has it.
+/// Hashes a password in the format of the configuration file.
 pub fn password_hash(password: &str) -> String {
     let hash = Node::new().run_ok(&["hash-password", "--password-stdin"], password);
     hash.trim().to_owned()
 }
 
-/// The daemon's binary in the folder that the running test was built into.
+/// Returns the path of the `tidings` binary in the running test's target directory.
 pub fn binary() -> PathBuf {
     let test = std::env::current_exe().expect("the running test has a path");
     let dirs = test.ancestors().skip(1).take(2);
@@ -619,7 +622,7 @@ pub fn binary() -> PathBuf {
     path
 }
 
-/// A stale binary would make tests pass or fail for yesterday's code.
+/// Panics if the binary is older than its sources, since the tests would then run stale code.
 fn assert_newer_than_sources(binary: &Path) {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let built = modified(binary);
@@ -652,7 +655,7 @@ fn newest_mtime(dir: &Path) -> Option<SystemTime> {
                 stem.is_some_and(|stem| stem.starts_with(part))
             });
             if is_test_source {
-                // The binary is not built anew for it.
+                // Changes to test sources do not rebuild the binary.
                 None
             } else if path.is_dir() {
                 newest_mtime(&path)

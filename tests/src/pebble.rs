@@ -1,6 +1,6 @@
-//! A CA that speaks ACME: Let's Encrypt's own for tests, as Debian has it.
+//! Pebble, Let's Encrypt's ACME test CA, from the Debian package.
 //!
-//! `tests/run --setup` unpacks it; else it is looked for in the path.
+//! `tests/run --setup` unpacks it; otherwise it is looked up in `PATH`.
 
 use std::fs;
 use std::process::Command;
@@ -15,33 +15,33 @@ use crate::tls::{Certificate, TlsClient};
 use crate::tools::tool_path;
 use crate::{RawHttp, eventually, port};
 
-/// What it logs once it listens.
+/// Logged by Pebble once it listens.
 const LISTENING_LOG_LINE: &str = "ACME directory available";
 
-/// How many of a hundred good nonces it refuses, as CAs do now and then.
+/// Percentage of valid nonces that Pebble rejects, as real CAs occasionally do.
 const NONCE_REJECT_PERCENT: &str = "5";
 
-/// How long it may take until then: it makes RSA keys first, for which a busy machine needs long.
+/// Time allowed for startup. Pebble first generates RSA keys, which is slow on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running CA. Dropping it ends it.
+/// A running Pebble, killed on drop.
 pub struct Pebble {
-    /// Ends before `home`, which holds its log.
+    /// Declared before `dir`, so that it stops before its log is removed.
     process: Process,
     dir: TempDir,
-    /// How its own server is known.
+    /// Certificate of Pebble's own HTTPS server.
     certificate: Certificate,
     ports: [u16; 2],
 }
 
 impl Pebble {
-    /// Starts one that looks for proofs at this port of `localhost`, and whose certificates are valid
-    /// for so many seconds.
+    /// Starts a CA that validates challenges at `localhost:challenge_port`, and issues certificates
+    /// valid for `validity_secs`.
     pub async fn start(challenge_port: u16, validity_secs: u64) -> Pebble {
         Pebble::start_on(port::free(), challenge_port, validity_secs).await
     }
 
-    /// The same on a port that a node was told before.
+    /// Like [`Pebble::start`], on a port that a node is already configured with.
     pub async fn start_on(port: u16, challenge_port: u16, validity_secs: u64) -> Pebble {
         Pebble::run(
             port,
@@ -52,7 +52,7 @@ impl Pebble {
         .await
     }
 
-    /// One that gives accounts to its customers alone: this one, with this key.
+    /// Starts a CA that requires external account binding with this key id and key.
     pub async fn with_external_account(challenge_port: u16, (name, key): (&str, &str)) -> Pebble {
         let external_accounts = Some(json!({ name: key }));
         Pebble::run(
@@ -64,7 +64,7 @@ impl Pebble {
         .await
     }
 
-    /// One that refuses no request by chance, for who counts them.
+    /// Starts a CA that never rejects valid nonces, for tests that count requests.
     pub async fn without_nonce_rejects(challenge_port: u16) -> Pebble {
         Pebble::run(port::free(), challenge_port, 86_400, (None, "0")).await
     }
@@ -101,7 +101,7 @@ impl Pebble {
         command
             .args(["-strict", "-config", &settings])
             .env("PEBBLE_VA_NOSLEEP", "1")
-            // Every order is proved.
+            // Never reuse authorizations, so that every order is validated.
             .env("PEBBLE_AUTHZREUSE", "0")
             .env("PEBBLE_WFE_NONCEREJECT", nonce_reject_percent);
         let mut process = Process::spawn("pebble", command, &dir.path().join("log"));
@@ -109,7 +109,7 @@ impl Pebble {
         process
             .wait_for(LISTENING_LOG_LINE, START_TIMEOUT, listens)
             .await;
-        // It says so a moment before it does.
+        // Pebble logs this shortly before it actually listens.
         for port in ports {
             eventually("pebble takes connections", async || {
                 TcpStream::connect(("127.0.0.1", port)).await.is_ok()
@@ -124,19 +124,19 @@ impl Pebble {
         }
     }
 
-    /// Where it lists what it offers.
+    /// Returns the ACME directory URL.
     pub fn directory(&self) -> String {
         directory(self.ports[0])
     }
 
-    /// The file with the authority that its own server is known by.
+    /// Returns the path of the CA certificate that verifies Pebble's own HTTPS server.
     pub fn ca_file(&self) -> String {
         let path = self.dir.path().join("authority.pem");
         fs::write(&path, &self.certificate.ca_pem).expect("the test's folder can be written");
         path.to_str().expect("a path in UTF-8").to_owned()
     }
 
-    /// Clients that trust what it issues.
+    /// Returns a TLS client that trusts the certificates Pebble issues.
     pub async fn trust(&self) -> TlsClient {
         let address = format!("127.0.0.1:{}", self.ports[1]);
         let stream = self.certificate.connect(&address).await;
@@ -146,17 +146,17 @@ impl Pebble {
         TlsClient::new(root.text())
     }
 
-    /// How its own server is known.
+    /// Returns the certificate of Pebble's own HTTPS server.
     pub fn certificate(&self) -> &Certificate {
         &self.certificate
     }
 
-    /// Where its own server listens.
+    /// Returns the address of the ACME server.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.ports[0])
     }
 
-    /// All that it has said.
+    /// Returns Pebble's output so far.
     pub fn log(&self) -> String {
         self.process.log()
     }
@@ -164,12 +164,12 @@ impl Pebble {
 
 impl Drop for Pebble {
     fn drop(&mut self) {
-        // It does not end well on SIGTERM.
+        // Pebble does not exit cleanly on SIGTERM.
         self.process.kill9();
     }
 }
 
-/// Where one on this port lists what it offers.
+/// Returns the ACME directory URL of a CA on `port`.
 pub fn directory(port: u16) -> String {
     format!("https://localhost:{port}/dir")
 }

@@ -1,15 +1,15 @@
-//! Ports for programs that are to be found at the same place again.
+//! Allocates ports for processes that must restart on the same address.
 
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A port of loopback that nobody has, for TCP and UDP, below those that the system hands out by
-/// itself: nobody takes it either while its owner is down.
+/// Returns a loopback port that is free for TCP and UDP. It is below the ephemeral range, so the
+/// kernel does not assign it to another socket while its owner is down.
 pub fn free() -> u16 {
     const FIRST_PORT: u32 = 20_000;
     const PORT_COUNT: u32 = 12_000;
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Programs that run at the same time begin at different places.
+    // Concurrent test binaries start at different offsets.
     let start = std::process::id() % 120 * 100;
     let port = (0..PORT_COUNT).find_map(|_| {
         let port =
@@ -22,7 +22,7 @@ pub fn free() -> u16 {
     port.expect("a port is free")
 }
 
-/// Such a port as an address.
+/// Returns `127.0.0.1:PORT` with a port from [`free`].
 pub fn address() -> String {
     format!("127.0.0.1:{}", free())
 }

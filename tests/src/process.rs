@@ -1,4 +1,4 @@
-//! A child process whose output is kept, whose end is bounded, and whose death is noticed.
+//! A child process with captured output, a shutdown timeout, and detection of unexpected exits.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long a process may take from SIGTERM to its end before the test fails.
+/// Time allowed between SIGTERM and exit before the test fails.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A running child. Dropping it ends it with SIGTERM and fails the test unless it ended well.
+/// A running child process. Dropping it sends SIGTERM, and fails the test unless it exits cleanly.
 pub struct Process {
-    /// What to call it in messages.
+    /// Name used in failure messages.
     name: String,
-    /// The child; `None` once its end was asked for and seen.
+    /// `None` once the exit has been observed.
     child: Option<Child>,
-    /// Standard output and standard error, together.
+    /// File that receives both stdout and stderr.
     log: PathBuf,
-    /// Set once SIGTERM was sent: a second one would not be asking but forcing.
+    /// Set once SIGTERM was sent. A second one would force an immediate exit.
     term_sent: AtomicBool,
 }
 
@@ -47,7 +47,7 @@ impl Process {
         }
     }
 
-    /// All output so far, of earlier runs with the same log file too.
+    /// Returns all output so far, including earlier runs with the same log file.
     pub fn log(&self) -> String {
         match fs::read(&self.log) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -56,7 +56,7 @@ impl Process {
         }
     }
 
-    /// The process id; panics when the process was already ended.
+    /// Returns the process id. Panics if the process was already stopped.
     pub fn id(&self) -> u32 {
         self.child
             .as_ref()
@@ -64,12 +64,12 @@ impl Process {
             .id()
     }
 
-    /// Whether its end was not yet asked for and seen.
+    /// Returns true until the process's exit has been observed.
     pub(crate) fn is_running(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Panics, with the log, if the process ended by itself.
+    /// Panics with the log if the process has exited unexpectedly.
     pub fn assert_alive(&mut self) {
         if let Some(child) = &mut self.child
             && let Some(status) = child.try_wait().expect("a child can be waited for")
@@ -83,8 +83,8 @@ impl Process {
         }
     }
 
-    /// Repeats `probe` until it answers; panics, with the log, at the deadline or if the process
-    /// ends first.
+    /// Calls `probe` with the log until it returns a value. Panics with the log on timeout, or if
+    /// the process exits first.
     pub async fn wait_for<T>(
         &mut self,
         what: &str,
@@ -107,22 +107,22 @@ impl Process {
         }
     }
 
-    /// Sends SIGTERM and leaves the process to it. One that was stopped goes on, so that it can end.
+    /// Sends SIGTERM without waiting. Also resumes a frozen process, so that it can exit.
     pub fn signal_term(&self) {
         self.term_sent.store(true, Ordering::Relaxed);
         self.signal(Signal::TERM);
         self.signal(Signal::CONT);
     }
 
-    /// SIGHUP: it is to read its settings anew.
+    /// Sends SIGHUP, which requests a configuration reload.
     pub fn signal_hup(&self) {
         self.signal(Signal::HUP);
     }
 
-    /// Stops it in its tracks: it keeps its sockets and does nothing.
+    /// Suspends the process with SIGSTOP. Its sockets stay open.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
-        // The signal is on its way; until it has stopped every thread some still answer.
+        // Signal delivery is asynchronous: wait until every thread has stopped.
         let tasks = format!("/proc/{}/task", self.id());
         let started_at = Instant::now();
         while !is_stopped(&tasks) && started_at.elapsed() < Duration::from_secs(5) {
@@ -130,12 +130,12 @@ impl Process {
         }
     }
 
-    /// Lets it go on.
+    /// Resumes the process with SIGCONT.
     pub fn thaw(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// Waits for the process to end by itself or after [`Process::signal_term`].
+    /// Waits for the process to exit, by itself or after [`Process::signal_term`].
     pub async fn wait_for_exit(&mut self, timeout: Duration) -> ExitStatus {
         let started_at = Instant::now();
         loop {
@@ -147,13 +147,13 @@ impl Process {
         }
     }
 
-    /// SIGTERM, then the status; panics if the process does not end within 30 s.
+    /// Sends SIGTERM and returns the exit status. Panics if the process does not exit within 30 s.
     pub async fn term(&mut self) -> ExitStatus {
         self.signal_term();
         self.wait_for_exit(EXIT_TIMEOUT).await
     }
 
-    /// SIGKILL: no goodbye, nothing flushed.
+    /// Kills the process with SIGKILL, so that nothing is flushed.
     pub fn kill9(&mut self) {
         let mut child = self.child.take().expect("the process was already ended");
         child
@@ -165,7 +165,7 @@ impl Process {
     fn signal(&self, signal: Signal) {
         let id = i32::try_from(self.id()).expect("process ids fit");
         let pid = Pid::from_raw(id).expect("process ids are positive");
-        // The process may have ended a moment ago; its status is looked at afterwards.
+        // The process may have just exited; its status is checked later.
         let _ = kill_process(pid, signal);
     }
 
@@ -189,7 +189,8 @@ impl Process {
         }
     }
 
-    /// What is wrong at the end of a test, if anything.
+    /// Stops the process at the end of a test. Returns a description if it crashed, hung or
+    /// panicked.
     fn stop_and_check(&mut self) -> Option<String> {
         if self.child.is_some() {
             if !self.term_sent.load(Ordering::Relaxed) {
@@ -233,7 +234,7 @@ impl Drop for Process {
     }
 }
 
-/// Whether all threads are stopped, by the third field of their `stat`.
+/// Returns whether all threads are stopped, according to the third field of their `stat` files.
 fn is_stopped(tasks: &str) -> bool {
     let tasks = std::fs::read_dir(tasks).into_iter().flatten().flatten();
     let mut states =

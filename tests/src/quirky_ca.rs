@@ -1,4 +1,5 @@
-//! A CA with the ways of others: Pebble behind a server that changes what it is asked and what it says.
+//! Imitates the quirks of other ACME CAs with a proxy in front of Pebble that intercepts requests
+//! and rewrites responses.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,28 +20,28 @@ use tokio_rustls::TlsAcceptor;
 use crate::pebble::directory;
 use crate::{Pebble, RawHttp, TlsClient};
 
-/// What the node asks.
+/// An ACME request from the node.
 #[derive(Debug)]
 pub struct CaRequest {
-    /// The path.
+    /// URL path.
     pub path: String,
-    /// What is signed; `null` if there is nothing.
+    /// Decoded JWS payload, or `null` if there is none.
     pub payload: Value,
 }
 
-/// What it is answered.
+/// A response to the node.
 #[derive(Debug)]
 pub struct CaResponse {
-    /// The status.
+    /// HTTP status code.
     pub status: u16,
-    /// Those of the CA, names in lower case, and others.
+    /// Response headers. Those from Pebble have lower-case names.
     pub headers: Vec<(String, String)>,
-    /// The body.
+    /// Response body.
     pub body: Vec<u8>,
 }
 
 impl CaResponse {
-    /// An answer without headers.
+    /// Creates a response without headers.
     pub fn new(status: u16, body: impl Into<Vec<u8>>) -> CaResponse {
         CaResponse {
             status,
@@ -49,26 +50,26 @@ impl CaResponse {
         }
     }
 
-    /// A refusal with a type of RFC 8555, section 6.7.
+    /// Creates an ACME error response with a type from RFC 8555, section 6.7.
     pub fn problem(status: u16, kind: &str) -> CaResponse {
         let kind = format!("urn:ietf:params:acme:error:{kind}");
         let body = serde_json::json!({ "type": kind, "detail": "as the test wants" });
         CaResponse::new(status, body.to_string())
     }
 
-    /// With a header.
+    /// Returns the response with a header set.
     pub fn with_header(mut self, name: &str, value: &str) -> CaResponse {
         self.set_header(name, value);
         self
     }
 
-    /// Sets a header.
+    /// Sets a header, replacing any previous value.
     pub fn set_header(&mut self, name: &str, value: &str) {
         self.headers.retain(|(it, _)| it != name);
         self.headers.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Changes a body of JSON.
+    /// Edits the JSON body in place.
     pub fn edit_json(&mut self, edit: impl FnOnce(&mut Value)) {
         let mut body = serde_json::from_slice(&self.body).expect("the CA answers JSON");
         edit(&mut body);
@@ -76,12 +77,12 @@ impl CaResponse {
     }
 }
 
-/// Answers in the CA's place, if it wants to.
+/// Returns a response to send instead of forwarding the request to Pebble.
 type RequestInterceptor = dyn Fn(&CaRequest) -> Option<CaResponse> + Send + Sync;
-/// Changes what the CA answers.
+/// Modifies Pebble's response.
 type ResponseRewriter = dyn Fn(&CaRequest, &mut CaResponse) + Send + Sync;
 
-/// The CA. It ends with this.
+/// The running proxy and its Pebble, stopped on drop.
 pub struct QuirkyCa {
     pebble: Arc<Pebble>,
     port: u16,
@@ -89,7 +90,8 @@ pub struct QuirkyCa {
 }
 
 impl QuirkyCa {
-    /// One that looks for proofs at this port of `localhost`, and whose certificates are valid for a day.
+    /// Starts a CA that validates challenges at `localhost:challenge_port`, and issues certificates
+    /// valid for a day.
     pub async fn start(
         challenge_port: u16,
         before: impl Fn(&CaRequest) -> Option<CaResponse> + Send + Sync + 'static,
@@ -110,17 +112,17 @@ impl QuirkyCa {
         }
     }
 
-    /// Where it lists what it offers.
+    /// Returns the ACME directory URL.
     pub fn directory(&self) -> String {
         directory(self.port)
     }
 
-    /// The file with the authority that it is known by.
+    /// Returns the path of the CA certificate that verifies the ACME server itself.
     pub fn ca_file(&self) -> String {
         self.pebble.ca_file()
     }
 
-    /// Clients that trust what it issues.
+    /// Returns a TLS client that trusts the certificates this CA issues.
     pub async fn trust(&self) -> TlsClient {
         self.pebble.trust().await
     }
@@ -136,7 +138,7 @@ async fn serve(
     while let Ok((stream, _)) = listener.accept().await {
         let (acceptor, pebble, hooks) = (acceptor.clone(), pebble.clone(), hooks.clone());
         connections.spawn(async move {
-            // Who does not trust it is gone.
+            // The handshake fails for clients that do not trust the certificate.
             let Ok(stream) = acceptor.accept(stream).await else {
                 return;
             };
@@ -144,7 +146,7 @@ async fn serve(
                 let (pebble, hooks) = (pebble.clone(), hooks.clone());
                 async move { Ok::<_, Infallible>(handle_request(&pebble, &hooks, request).await) }
             });
-            // The node closes when it has its answer.
+            // The node closes the connection after the response.
             let _ = http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -170,7 +172,8 @@ async fn handle_request(
                 let value = head.headers.get(name).map(|value| value.to_str());
                 value.map(|value| value.expect("visible").to_owned())
             };
-            // By it the CA makes its addresses, which lead here, and checks what was signed.
+            // Pebble builds its URLs from `Host`, so they point at this proxy, and checks signed
+            // URLs against it.
             let host = header("host").expect("each request has one");
             let kind = header("content-type").unwrap_or_default();
             let stream = pebble.certificate().connect(&pebble.address()).await;
@@ -188,7 +191,7 @@ async fn handle_request(
                 "retry-after",
                 "content-type",
             ];
-            // Without a body a GET for a nonce is answered by 204, and HEAD by 200 (RFC 8555, 7.2).
+            // A nonce request gets 204 for GET but 200 for HEAD (RFC 8555, 7.2).
             let status = if is_head { 200 } else { upstream.status };
             let mut ca_response = CaResponse::new(status, upstream.body);
             ca_response.headers = upstream.headers;
@@ -208,7 +211,7 @@ async fn handle_request(
         .expect("a legal answer")
 }
 
-/// What is signed in a JWS.
+/// Decodes the payload of a JWS.
 fn jws_payload(body: &[u8]) -> Value {
     let jws: Value = serde_json::from_slice(body).unwrap_or_default();
     let payload = jws["payload"].as_str().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! HTTP/1.1 as bytes: what is sent and what comes back is exactly what is on the wire.
+//! A minimal HTTP/1.1 client that gives tests exact control over the bytes on the wire.
 
 use std::io;
 use std::time::Duration;
@@ -10,13 +10,12 @@ use tokio::time::timeout;
 
 use crate::DEFAULT_TIMEOUT;
 
-/// Any byte stream, so that TLS is tested by the same code.
+/// A plain or TLS byte stream, so that the same code tests both.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// One connection; requests go one after another.
+/// An HTTP/1.1 connection for sequential requests.
 pub struct RawHttp {
-    /// The transport under it.
     stream: Box<dyn Stream>,
     /// Value of the `Host` header.
     host: String,
@@ -24,21 +23,21 @@ pub struct RawHttp {
     buffer: Vec<u8>,
 }
 
-/// A response as it came.
+/// A parsed HTTP response.
 #[derive(Debug, Clone)]
 pub struct Response {
-    /// `HTTP/1.1 200 OK`
+    /// The status line, such as `HTTP/1.1 200 OK`.
     pub status_line: String,
-    /// The number in it.
+    /// The status code.
     pub status: u16,
-    /// Names lower-cased, values trimmed, in order.
+    /// Headers in order, with lower-case names and trimmed values.
     pub headers: Vec<(String, String)>,
-    /// The body, with any chunked coding taken off.
+    /// The body, after chunked decoding.
     pub body: Vec<u8>,
 }
 
 impl Response {
-    /// The first header of that (lower-case) name.
+    /// Returns the first header with this lower-case name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
             .iter()
@@ -46,19 +45,19 @@ impl Response {
             .map(|(_, v)| v.as_str())
     }
 
-    /// The cookie that it sets, as a client sends it back; panics if it sets none.
+    /// Returns the `name=value` part of `Set-Cookie`. Panics if the header is missing.
     pub fn cookie(&self) -> String {
         let set = self.header("set-cookie").expect("it sets a cookie");
         let (cookie, _) = set.split_once(';').unwrap_or((set, ""));
         cookie.to_owned()
     }
 
-    /// The body as text; panics if it is not UTF-8.
+    /// Returns the body as a string. Panics if it is not UTF-8.
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("a text body")
     }
 
-    /// The body as JSON; panics, showing it, if it is none. An empty body is `null`.
+    /// Parses the body as JSON; an empty body is `null`. Panics with the body if it is invalid.
     pub fn json(&self) -> Value {
         if self.body.is_empty() {
             return Value::Null;
@@ -83,7 +82,7 @@ impl RawHttp {
         RawHttp::from_stream(Box::new(stream), address)
     }
 
-    /// Speaks over a stream that was made elsewhere.
+    /// Wraps an existing stream.
     pub fn from_stream(stream: Box<dyn Stream>, host: &str) -> RawHttp {
         RawHttp {
             stream,
@@ -92,7 +91,7 @@ impl RawHttp {
         }
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection.
     pub async fn once(
         address: &str,
         method: &str,
@@ -106,12 +105,12 @@ impl RawHttp {
             .await
     }
 
-    /// GET on a connection of its own.
+    /// Sends a GET on a new connection.
     pub async fn get(address: &str, target: &str) -> Response {
         RawHttp::once(address, "GET", target, &[], b"").await
     }
 
-    /// Sends a request and reads its response; panics where [`RawHttp::try_request`] fails.
+    /// Sends a request and reads its response. Panics on I/O errors.
     pub async fn request(
         &mut self,
         method: &str,
@@ -124,7 +123,7 @@ impl RawHttp {
             .unwrap_or_else(|e| panic!("{method} {target}: {e}"))
     }
 
-    /// Sends a request and reads its response. An error is a connection that closed or broke.
+    /// Sends a request and reads its response. Fails if the connection closes or breaks.
     pub async fn try_request(
         &mut self,
         method: &str,
@@ -157,25 +156,26 @@ impl RawHttp {
         self.send_bytes(&bytes).await
     }
 
-    /// Sends anything at all.
+    /// Sends raw bytes.
     pub async fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes).await?;
         self.stream.flush().await
     }
 
-    /// Reads one response under the usual deadline.
+    /// Reads one response. Fails after `DEFAULT_TIMEOUT`.
     pub async fn response(&mut self) -> io::Result<Response> {
         timeout(DEFAULT_TIMEOUT, self.read_response())
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no response in time"))?
     }
 
-    /// True once the peer closed; panics if bytes come or the usual deadline passes instead.
+    /// Waits for the peer to close the connection, then returns true. Panics on data, or after
+    /// `DEFAULT_TIMEOUT`.
     pub async fn wait_for_close(&mut self) -> bool {
         self.wait_for_close_within(DEFAULT_TIMEOUT).await
     }
 
-    /// As [`RawHttp::closed`], for peers that are right to wait.
+    /// Like [`RawHttp::wait_for_close`], with a custom timeout.
     pub async fn wait_for_close_within(&mut self, deadline: Duration) -> bool {
         let mut byte = [0];
         match timeout(deadline, self.stream.read(&mut byte)).await {
@@ -185,7 +185,7 @@ impl RawHttp {
         }
     }
 
-    /// The stream and what was read beyond the last response, for a protocol that takes over.
+    /// Returns the stream and any bytes read past the last response, for a protocol upgrade.
     pub fn into_parts(self) -> (Box<dyn Stream>, Vec<u8>) {
         (self.stream, self.buffer)
     }

@@ -1,5 +1,5 @@
-//! A slow way for UDP: datagrams to an address of ours reach another after a while, and answers
-//! come back as slowly. The kernel at hand can do everything to a link but delay it.
+//! A UDP relay that delays datagrams in both directions. It exists because the test machine's
+//! kernel can drop packets but cannot delay them.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -11,19 +11,19 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-/// More than any datagram.
+/// Buffer size, larger than any UDP datagram.
 const MAX_DATAGRAM_BYTES: usize = 65_536;
-/// Datagrams on the way in one direction; further ones are lost.
+/// Queue capacity per direction. Further datagrams are dropped.
 const MAX_DATAGRAMS_IN_FLIGHT: usize = 65_536;
 
-/// A relay; it ends with the value.
+/// A running UDP relay, stopped on drop.
 pub struct DelayRelay {
     address: SocketAddr,
     task: JoinHandle<()>,
 }
 
 impl DelayRelay {
-    /// A relay on an address of ours to another, each way of which takes `delay`.
+    /// Starts a relay on `local_ip` that forwards to `to`, adding `delay` in each direction.
     pub async fn new(local_ip: IpAddr, to: SocketAddr, delay: Duration) -> DelayRelay {
         let socket = UdpSocket::bind((local_ip, 0))
             .await
@@ -35,7 +35,7 @@ impl DelayRelay {
         }
     }
 
-    /// Where it is reached.
+    /// Returns the relay's listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -47,7 +47,7 @@ impl Drop for DelayRelay {
     }
 }
 
-/// A datagram, when it is due, and for whom if not for the socket's only peer.
+/// A datagram and the time at which to send it.
 type DelayedDatagram = (Instant, Vec<u8>);
 
 async fn forward(front: Arc<UdpSocket>, local_ip: IpAddr, to: SocketAddr, delay: Duration) {
@@ -56,7 +56,7 @@ async fn forward(front: Arc<UdpSocket>, local_ip: IpAddr, to: SocketAddr, delay:
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
         let Ok((len, from)) = front.recv_from(&mut buffer).await else {
-            // A peer that is gone; others are not.
+            // The error concerns one unreachable peer; keep serving the others.
             continue;
         };
         let route = match routes.get(&from) {
@@ -86,7 +86,7 @@ async fn receive_replies(
 ) {
     let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
     loop {
-        // An error says that nobody was there a moment ago.
+        // An error only means that the peer was unreachable a moment ago.
         if let Ok(len) = socket.recv(&mut buffer).await {
             let _ = replies.try_send((Instant::now() + delay, buffer[..len].to_vec()));
         }

@@ -1,4 +1,4 @@
-//! Clients in JavaScript and Python, run as their users run them.
+//! Runs JavaScript and Python client scripts as child processes.
 
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -12,21 +12,21 @@ use tokio::time::timeout;
 
 use crate::node::{API_KEY, RunningNode, SessionCreds};
 
-/// How long a script may run unless a test says otherwise.
 const DEFAULT_SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A script to run. It fails the test, with all its output, unless it exits with 0 in time.
+/// Builder for a client script. The test fails with the script's output unless it exits with 0 in
+/// time.
 pub struct Script {
-    /// The interpreter with the script and its arguments.
+    /// Interpreter, script and arguments.
     command: Command,
-    /// What to call it in messages.
+    /// Name used in failure messages.
     name: String,
-    /// When to give up.
+    /// Time that the script may run.
     deadline: Duration,
 }
 
 impl Script {
-    /// A script for Node.js in `tests/clients`, or a path from the workspace's `tests` folder.
+    /// Creates a Node.js script from a file in `tests/clients`, or a path relative to `tests`.
     pub fn node(file: &str) -> Script {
         assert!(
             tests_dir().join("node_modules").is_dir(),
@@ -35,7 +35,7 @@ impl Script {
         Script::with_interpreter(Path::new("node"), file)
     }
 
-    /// A script for Python in `tests/clients`.
+    /// Creates a Python script from a file in `tests/clients`.
     pub fn python(file: &str) -> Script {
         let python = tests_dir().join("../.tools/venv/bin/python");
         assert!(
@@ -57,26 +57,28 @@ impl Script {
         args.into_iter().fold(self, Script::arg)
     }
 
-    /// Sets an environment variable; not shown in messages, so fit for credentials.
+    /// Sets an environment variable. It does not appear in failure messages, so it may hold
+    /// credentials.
     pub fn env(mut self, name: &str, value: &str) -> Script {
         self.command.env(name, value);
         self
     }
 
-    /// Tells it of a session and of the node's private API, in the variables that scripts look at.
+    /// Passes a session and the node's private API URL and key in the environment variables that
+    /// scripts read.
     pub fn with_session(self, node: &RunningNode, session: &SessionCreds) -> Script {
         self.env("TIDINGS_SESSION", &session.auth().to_string())
             .env("TIDINGS_API", &node.private_url())
             .env("TIDINGS_API_KEY", API_KEY)
     }
 
-    /// Gives it another time to run.
+    /// Overrides the timeout.
     pub fn deadline(mut self, deadline: Duration) -> Script {
         self.deadline = deadline;
         self
     }
 
-    /// Runs it; gives what it printed.
+    /// Runs the script to completion and returns its stdout.
     pub async fn run(mut self) -> String {
         self.command.stdin(Stdio::null()).kill_on_drop(true);
         let output = timeout(self.deadline, self.command.output())
@@ -94,7 +96,7 @@ impl Script {
         stdout
     }
 
-    /// Starts it, for a test that talks with it; see [`RunningScript`].
+    /// Starts the script for interactive use; see [`RunningScript`].
     pub fn start(mut self) -> RunningScript {
         let mut child = self
             .command
@@ -109,7 +111,7 @@ impl Script {
         let mut errors = child.stderr.take().expect("it was asked for");
         let stderr = tokio::spawn(async move {
             let mut text = Vec::new();
-            // Whatever was written until its end, however that came.
+            // Keep whatever was read, even after an error.
             let _ = errors.read_to_end(&mut text).await;
             String::from_utf8_lossy(&text).into_owned()
         });
@@ -141,25 +143,25 @@ impl Script {
     }
 }
 
-/// A script that runs beside the test: it prints lines, and is told lines. Killed with the value.
+/// A running script that exchanges lines with the test over stdin and stdout. Killed on drop.
 pub struct RunningScript {
     child: Child,
     input: Option<ChildStdin>,
-    /// What it has yet to print.
+    /// Unread lines of stdout.
     lines: Lines<BufReader<ChildStdout>>,
-    /// What it has printed so far.
+    /// Lines of stdout read so far.
     stdout: String,
-    /// What it wrote to standard error, once it has ended.
+    /// Task that returns the script's stderr once it exits.
     stderr: JoinHandle<String>,
-    /// What to call it in messages.
+    /// Name used in failure messages.
     name: String,
-    /// How long each thing that is waited for may take.
+    /// Timeout for each wait.
     deadline: Duration,
 }
 
 impl RunningScript {
-    /// Waits until it prints a line that begins with `start`; gives the rest of the line. Fails the
-    /// test, with all output, if the script ends before.
+    /// Waits for a line that starts with `prefix`, and returns the rest of it. Panics with all
+    /// output if the script exits first.
     pub async fn wait_for_line(&mut self, prefix: &str) -> String {
         loop {
             let line = timeout(self.deadline, self.lines.next_line()).await;
@@ -181,26 +183,26 @@ impl RunningScript {
         }
     }
 
-    /// Tells it a line.
+    /// Writes a line to the script's stdin.
     pub async fn send_line(&mut self, line: &str) {
         let line = format!("{line}\n");
-        // One that has ended fails the test where its output is waited for.
+        // If the script has exited, the next wait for its output fails the test.
         if let Some(input) = &mut self.input {
             let _ = input.write_all(line.as_bytes()).await;
         }
     }
 
-    /// Tells it that nothing more will be said.
+    /// Closes the script's stdin.
     pub fn close_input(&mut self) {
         self.input = None;
     }
 
-    /// Kills it as `kill -9` does.
+    /// Kills the script with SIGKILL.
     pub fn kill9(&mut self) {
         self.signal(Signal::KILL);
     }
 
-    /// Asks it to end, as a process manager does.
+    /// Sends SIGTERM, as a process manager would.
     pub fn terminate(&mut self) {
         self.signal(Signal::TERM);
     }
@@ -213,7 +215,7 @@ impl RunningScript {
         let _ = kill_process(id.expect("it runs"), signal);
     }
 
-    /// Does something while it runs; fails the test at once if it ends meanwhile.
+    /// Awaits `future`, and fails the test immediately if the script exits first.
     pub async fn while_running<T>(&mut self, future: impl Future<Output = T>) -> T {
         tokio::select! {
             output = future => return output,
@@ -222,7 +224,7 @@ impl RunningScript {
         self.fail("ended too early").await
     }
 
-    /// Waits for its end; fails the test unless it ended well.
+    /// Waits for the script to exit, and fails the test unless it succeeded.
     pub async fn wait_for_success(mut self) {
         let status = self.exit_status().await;
         if !status.success() {

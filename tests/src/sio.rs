@@ -1,4 +1,5 @@
-//! A small Socket.IO client over WebSocket: one namespace, pings answered in the background.
+//! A small Socket.IO client over WebSocket. It joins one namespace and answers pings in the
+//! background.
 
 mod connector;
 mod wire;
@@ -21,48 +22,48 @@ use wire::{
 use crate::DEFAULT_TIMEOUT;
 use crate::engine_ws::{EngineWs, Incoming};
 
-/// Packets that may wait between the connection and a test that does not look.
+/// Capacity of the packet queues between the connection task and the test.
 const QUEUE_CAPACITY: usize = 65_536;
 
-/// A connected socket.
+/// A connected Socket.IO client.
 pub struct SioClient {
-    /// Its namespace.
     namespace: String,
-    /// The socket's id.
+    /// Socket id.
     sid: String,
-    /// Given where recovery is on.
+    /// Private id assigned by the server, if recovery is enabled.
     pid: Option<String>,
-    /// The pid that was presented, if any.
+    /// Private id that this client presented at CONNECT, if any.
     presented_pid: Option<String>,
-    /// The last argument of the last event that ended in a string, as the JavaScript client keeps.
+    /// Recovery offset. Like the JavaScript client, this takes the last argument of any event that
+    /// ends in a string.
     offset: Option<String>,
-    /// Number of the next acknowledgement asked for.
+    /// Id for the next acknowledgement request.
     next_ack: u64,
-    /// To the task that writes.
+    /// Packets for the connection task to write.
     outgoing: mpsc::Sender<Outgoing>,
-    /// From the task that reads.
+    /// Messages read by the connection task.
     incoming: mpsc::Receiver<Incoming>,
-    /// Packets that were read while another was looked for.
+    /// Packets skipped while waiting for another one.
     buffered: VecDeque<Packet>,
-    /// Owns the connection; aborted to cut it.
+    /// Task that owns the connection. Aborting it drops the connection.
     task: JoinHandle<()>,
 }
 
-/// An event as it came.
+/// An event received from the server.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SioEvent {
-    /// Its name.
+    /// Event name.
     pub name: String,
-    /// Its arguments, the offset too if one came.
+    /// Arguments, including the recovery offset if one was sent.
     pub args: Vec<Value>,
-    /// Its binary attachments, for the placeholders among the arguments.
+    /// Binary attachments that the placeholders in `args` refer to.
     pub attachments: Vec<Bytes>,
-    /// Set if the server wants it acknowledged.
+    /// Ack id, if the server requested an acknowledgement.
     pub id: Option<u64>,
 }
 
 impl SioEvent {
-    /// The first argument; panics if there is none.
+    /// Returns the first argument. Panics if there is none.
     pub fn arg(&self) -> &Value {
         self.args
             .first()
@@ -70,37 +71,38 @@ impl SioEvent {
     }
 }
 
-/// How a socket ended.
+/// The way in which a socket was disconnected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SocketEnd {
-    /// The server sent DISCONNECT (41): a client then stays away.
+    /// The server sent DISCONNECT (41). Real clients do not reconnect after this.
     Disconnected,
-    /// The transport closed, with this close frame: a client then comes back.
+    /// The transport closed, with this close frame if any. Real clients reconnect after this.
     Closed(Option<(u16, String)>),
 }
 
 impl SioClient {
-    /// The socket's id.
+    /// Returns the socket id.
     pub fn sid(&self) -> &str {
         &self.sid
     }
 
-    /// The private id, given where recovery is on.
+    /// Returns the private id, if recovery is enabled.
     pub fn pid(&self) -> Option<&str> {
         self.pid.as_deref()
     }
 
-    /// The offset that the JavaScript client would present now.
+    /// Returns the offset that the JavaScript client would present now.
     pub fn offset(&self) -> Option<&str> {
         self.offset.as_deref()
     }
 
-    /// As the JavaScript client decides it: the pid given is the one presented.
+    /// Returns whether the session was recovered. As in the JavaScript client, that is when the
+    /// server returns the presented pid.
     pub fn recovered(&self) -> bool {
         self.pid.is_some() && self.pid == self.presented_pid
     }
 
-    /// What to recover with; panics where recovery is off.
+    /// Returns the pid and offset to recover with. Panics if recovery is disabled.
     pub fn recovery(&self) -> RecoveryToken {
         let pid = self.pid.clone().expect("recovery is on in this namespace");
         RecoveryToken {
@@ -109,7 +111,8 @@ impl SioClient {
         }
     }
 
-    /// Cuts the transport; gives what to recover with.
+    /// Drops the transport without a close handshake, and returns the pid and offset to recover
+    /// with.
     pub fn drop_connection(self) -> RecoveryToken {
         self.recovery()
     }
@@ -124,7 +127,7 @@ impl SioClient {
         .await;
     }
 
-    /// Sends an event and awaits its acknowledgement's arguments.
+    /// Sends an event and returns the arguments of its acknowledgement.
     pub async fn emit_with_ack(&mut self, name: &str, args: Value) -> Vec<Value> {
         let id = self.next_ack;
         self.next_ack += 1;
@@ -137,7 +140,7 @@ impl SioClient {
         self.wait_for_ack(id, name).await
     }
 
-    /// As [`SioClient::emit_with_ack`] with one argument each way, the commonest case.
+    /// Like [`SioClient::emit_with_ack`], for the common case of one argument in each direction.
     pub async fn call(&mut self, name: &str, arg: Value) -> Value {
         let args = if arg.is_null() {
             json!([])
@@ -153,22 +156,22 @@ impl SioClient {
         reply.remove(0)
     }
 
-    /// Subscribes to a channel, which must go well; gives the answer.
+    /// Subscribes to a channel, asserts success, and returns the reply.
     pub async fn subscribe(&mut self, channel: &str, params: Value) -> Value {
         let reply = self.call(&format!("subscribe:{channel}"), params).await;
         assert_eq!(reply["ok"], true, "{channel}: {reply}");
         reply
     }
 
-    /// Acknowledges an event of the server.
+    /// Acknowledges an event from the server.
     pub async fn ack(&mut self, id: u64, args: Value) {
         self.send(format!("43{}{id}{args}", namespace_prefix(&self.namespace)))
             .await;
     }
 
-    /// Sends a raw packet, its Engine.IO digit first.
+    /// Sends a raw packet, starting with its Engine.IO type digit.
     pub async fn send(&mut self, packet: String) {
-        // A closed connection is noticed by whoever reads next.
+        // The next read reports a closed connection.
         let _ = self.outgoing.send(Outgoing::Text(packet)).await;
     }
 
@@ -177,7 +180,7 @@ impl SioClient {
         let _ = self.outgoing.send(Outgoing::Binary(bytes.into())).await;
     }
 
-    /// The next event, whatever its name.
+    /// Returns the next event of any name.
     pub async fn next_event(&mut self) -> SioEvent {
         let packet = self
             .find_with_timeout(|packet| !matches!(packet, Packet::Ack { .. }))
@@ -188,7 +191,7 @@ impl SioClient {
         }
     }
 
-    /// The next event, however late; nothing once the connection has ended.
+    /// Waits for the next event without a timeout. Returns `None` once the socket is disconnected.
     pub async fn next_event_or_end(&mut self) -> Option<SioEvent> {
         let any = |packet: &Packet| !matches!(packet, Packet::Ack { .. });
         match self.find_or_end(any).await {
@@ -197,14 +200,14 @@ impl SioClient {
         }
     }
 
-    /// The next event, which must be of that name.
+    /// Returns the next event, and asserts that it is called `name`.
     pub async fn expect(&mut self, name: &str) -> SioEvent {
         let event = self.next_event().await;
         assert_eq!(event.name, name, "{event:?}");
         event
     }
 
-    /// Checks that no event comes for `duration`.
+    /// Asserts that no event arrives for `duration`.
     pub async fn assert_silent_for(&mut self, duration: Duration) {
         let any = |packet: &Packet| !matches!(packet, Packet::Ack { .. });
         if let Ok(packet) = timeout(duration, self.find(any)).await {
@@ -212,7 +215,7 @@ impl SioClient {
         }
     }
 
-    /// Waits for the socket's end; events on the way are dropped.
+    /// Waits until the socket is disconnected, skipping any events.
     pub async fn wait_for_end(&mut self) -> SocketEnd {
         match self
             .find_with_timeout(|packet| matches!(packet, Packet::End(_)))
@@ -223,11 +226,11 @@ impl SioClient {
         }
     }
 
-    /// Leaves the namespace as a client does.
+    /// Sends DISCONNECT and closes the connection.
     pub async fn disconnect(mut self) {
         self.send(format!("41{}", namespace_prefix(&self.namespace)))
             .await;
-        // The task writes what is queued, then sees the queue closed.
+        // Close the queue: the task writes the remaining packets, then exits.
         let (closed, _) = mpsc::channel(1);
         self.outgoing = closed;
         let _ = timeout(DEFAULT_TIMEOUT, &mut self.task).await;
@@ -265,7 +268,7 @@ impl SioClient {
                         self.pid = connected["pid"].as_str().map(str::to_owned);
                         return Ok(());
                     }
-                    // The reference replays missed events before CONNECT.
+                    // The reference implementation replays missed events before its CONNECT reply.
                     let packet = self.parse_packet(&text).await;
                     self.buffered.push_back(packet);
                 }
@@ -295,7 +298,8 @@ impl SioClient {
         }
     }
 
-    /// The first wanted packet, of those waiting and those to come; the others keep their order.
+    /// Returns the first buffered or incoming packet that matches. Other packets stay buffered in
+    /// order.
     async fn find(&mut self, predicate: impl Fn(&Packet) -> bool) -> Packet {
         let found = self.find_or_end(&predicate).await;
         assert!(
@@ -338,7 +342,7 @@ impl SioClient {
         }
     }
 
-    /// Takes a text packet apart, reading its attachments.
+    /// Parses a text packet and reads its binary attachments.
     async fn parse_packet(&mut self, text: &str) -> Packet {
         let kind = text
             .get(..2)

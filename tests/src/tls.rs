@@ -1,4 +1,4 @@
-//! A certificate authority for one test, and clients that trust it alone.
+//! A throwaway CA and server certificate, and TLS clients that trust only that CA.
 
 use std::io;
 use std::sync::Arc;
@@ -11,30 +11,31 @@ use tokio_rustls::TlsConnector;
 
 use crate::raw_http::Stream;
 
-/// A chain and key for `localhost` and `127.0.0.1`, with the authority behind them.
+/// A certificate and key for `localhost` and `127.0.0.1`, with the CA that issued them.
 pub struct Certificate {
-    /// The server's certificate, PEM.
+    /// Server certificate, in PEM.
     pub chain: String,
-    /// Its private key, PEM.
+    /// Private key of the server certificate, in PEM.
     pub key: String,
-    /// The authority's certificate, PEM, for clients that read files.
+    /// CA certificate in PEM, for clients that read it from a file.
     pub ca_pem: String,
-    /// Trusts the authority and nobody else.
+    /// Client that trusts only this CA.
     trust: TlsClient,
 }
 
 impl Certificate {
-    /// Makes one that is valid for a very long time.
+    /// Generates a certificate with a very long validity.
     pub fn new() -> Certificate {
         Certificate::with_params(|_| {})
     }
 
-    /// Makes one that is valid until so many days from now, and has been since so many days ago.
+    /// Generates a certificate that became valid `days_ago` days ago and expires in `days_left`
+    /// days.
     pub fn valid_for_days(days_ago: u32, days_left: u32) -> Certificate {
         Certificate::valid_between(-i64::from(days_ago), days_left.into())
     }
 
-    /// Makes one that is valid between these, in days from now.
+    /// Generates a certificate valid from `from` to `until`, both in days from now.
     pub fn valid_between(from: i64, until: i64) -> Certificate {
         let now = std::time::SystemTime::now();
         let day = |count: i64| {
@@ -54,7 +55,7 @@ impl Certificate {
         let mut params = CertificateParams::new(Vec::new()).expect("no names to refuse");
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        // OpenSSL takes a certificate whose issuer is named like itself for self-signed.
+        // OpenSSL treats a certificate as self-signed if its issuer name equals its subject.
         params
             .distinguished_name
             .push(DnType::CommonName, "authority of a test");
@@ -75,14 +76,14 @@ impl Certificate {
         }
     }
 
-    /// A TLS stream to `address`; panics if the handshake fails.
+    /// Opens a TLS stream to `address`. Panics if the handshake fails.
     pub async fn connect(&self, address: &str) -> Box<dyn Stream> {
         let connected = self.trust.connect(address).await;
         let (stream, _) = connected.unwrap_or_else(|e| panic!("no TLS with {address}: {e}"));
         stream
     }
 
-    /// What a server shows it with.
+    /// Returns a rustls server config that presents this certificate.
     pub fn server_config(&self) -> Arc<ServerConfig> {
         let chain = CertificateDer::pem_slice_iter(self.chain.as_bytes());
         let chain = chain.collect::<Result<Vec<_>, _>>().expect("it is PEM");
@@ -96,7 +97,7 @@ impl Certificate {
         Arc::new(server.expect("a sound certificate"))
     }
 
-    /// Clients that trust its authority.
+    /// Returns a TLS client that trusts this certificate's CA.
     pub fn trust(&self) -> &TlsClient {
         &self.trust
     }
@@ -108,12 +109,12 @@ impl Default for Certificate {
     }
 }
 
-/// Trusts one authority and nobody else.
+/// A TLS client that trusts exactly one CA.
 #[derive(Clone)]
 pub struct TlsClient(Arc<ClientConfig>);
 
 impl TlsClient {
-    /// Trusts the authority in this PEM text.
+    /// Creates a client that trusts the given PEM certificate.
     pub fn new(ca: &str) -> TlsClient {
         let ca = CertificateDer::from_pem_slice(ca.as_bytes()).expect("it is PEM");
         let mut roots = RootCertStore::empty();
@@ -127,14 +128,15 @@ impl TlsClient {
         TlsClient(Arc::new(client))
     }
 
-    /// What a client goes by that speaks this protocol.
+    /// Returns a rustls client config that offers `protocol` through ALPN.
     pub fn config_with_alpn(&self, protocol: &str) -> ClientConfig {
         let mut client = (*self.0).clone();
         client.alpn_protocols = vec![protocol.into()];
         client
     }
 
-    /// A TLS stream to `localhost` at this address, and the certificate that it shows.
+    /// Connects to `address` with the server name `localhost`. Returns the stream and the server's
+    /// leaf certificate.
     pub async fn connect(&self, address: &str) -> io::Result<(Box<dyn Stream>, Vec<u8>)> {
         let stream = TcpStream::connect(address).await?;
         let name = ServerName::try_from("localhost").expect("a legal name");

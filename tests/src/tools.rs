@@ -1,9 +1,9 @@
-//! Debian's programs that tests start themselves. `tests/run --setup` unpacks them.
+//! Locates third-party programs from Debian packages, which `tests/run --setup` unpacks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where one is; its name alone if it is to be looked for in the path.
+/// Returns the path of an unpacked program, or its bare name for a lookup in `PATH`.
 pub fn tool_path(program: &str) -> PathBuf {
     let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.tools");
     let dirs = ["usr/bin", "usr/sbin"].map(|dir| tools.join(program).join(dir));

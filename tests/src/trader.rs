@@ -1,4 +1,4 @@
-//! The executor, and the exchange at which it trades.
+//! Runs `tidings-trader` and its simulated exchange.
 
 use std::{fs, path::PathBuf, process::Command, time::Duration};
 
@@ -12,31 +12,30 @@ use crate::{
     process::Process,
 };
 
-/// The key of its API.
 const TRADER_API_KEY: &str = "a key of at least thirty-two characters";
-/// What a node signs with that tells it of users' orders.
+/// Secret with which a node signs the hooks that pass users' orders to the trader.
 pub const HOOK_SECRET: &str = "what both sides know";
-/// The key and the secret of ann's account.
+/// Alpaca authentication headers for the account of the test user, ann.
 const BROKER_AUTH_HEADERS: [(&str, &str); 2] = [
     ("APCA-API-KEY-ID", "ann"),
     ("APCA-API-SECRET-KEY", "secret"),
 ];
 
-/// The program, beside the daemon's.
+/// Returns the path of the `tidings-trader` binary.
 pub fn binary() -> PathBuf {
     node::binary().with_file_name("tidings-trader")
 }
 
-/// An exchange with play money.
+/// A running simulated exchange.
 pub struct Exchange {
     _process: Process,
-    /// Where it listens.
+    /// Listen address.
     pub address: String,
     _dir: TempDir,
 }
 
 impl Exchange {
-    /// Opens one, with arguments of the command.
+    /// Starts `tidings-trader exchange` with extra arguments.
     pub async fn start(args: &[&str]) -> Exchange {
         let dir = TempDir::new().expect("a folder can be made");
         let mut command = Command::new(binary());
@@ -55,12 +54,12 @@ impl Exchange {
         }
     }
 
-    /// Where its API begins.
+    /// Returns the base URL of the exchange's API.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// Asks it as ann's program does.
+    /// Sends a request with ann's credentials, asserts success, and returns the JSON body.
     pub async fn request(&self, method: &str, path: &str, body: Value) -> Value {
         let body = if body.is_null() {
             String::new()
@@ -88,17 +87,17 @@ impl Exchange {
         }
     }
 
-    /// What it has there.
+    /// Sends a GET with ann's credentials, and returns the JSON body.
     pub async fn get(&self, path: &str) -> Value {
         self.request("GET", path, Value::Null).await
     }
 
-    /// Has something go wrong at it from now on.
+    /// Injects a fault into ann's account.
     pub async fn inject_fault(&self, fault: Value) {
         self.request("POST", "/exchange/faults", fault).await;
     }
 
-    /// Waits until no position is held.
+    /// Waits until ann's account has no positions.
     pub async fn wait_until_flat(&self) {
         eventually("nothing is held", async || {
             self.get("/v2/positions").await == json!([])
@@ -113,21 +112,21 @@ impl Exchange {
     }
 }
 
-/// The executor, with an account for ann.
+/// A running trader, usually with one account for the test user, ann.
 pub struct Trader {
     process: Process,
-    /// Where it listens.
+    /// Listen address.
     pub address: String,
     dir: TempDir,
 }
 
 impl Trader {
-    /// Starts one that trades at `exchange` and tells users through `node`.
+    /// Starts a trader that trades at `exchange` and notifies users through `node`.
     pub async fn start(node: &RunningNode, exchange: &Exchange) -> Trader {
         Trader::start_at(port::address(), node, exchange, "").await
     }
 
-    /// The same, at this address and with more settings of the account.
+    /// Like [`Self::start`], on `address` and with extra account settings.
     pub async fn start_at(
         address: String,
         node: &RunningNode,
@@ -145,12 +144,12 @@ impl Trader {
         Trader::with_account(address, node, &account).await
     }
 
-    /// Starts one whose account has these settings.
+    /// Starts a trader whose account has the given TOML settings.
     pub async fn with_account(address: String, node: &RunningNode, account: &str) -> Trader {
         Trader::with_settings(address, node, "", account).await
     }
 
-    /// The same, with more settings of the program itself.
+    /// Like [`Self::with_account`], with extra top-level settings.
     pub async fn with_settings(
         address: String,
         node: &RunningNode,
@@ -161,7 +160,7 @@ impl Trader {
         Trader::with_tables(address, node, extra, &account).await
     }
 
-    /// Starts one that has no account.
+    /// Starts a trader without accounts.
     pub async fn without_accounts(node: &RunningNode) -> Trader {
         Trader::with_tables(port::address(), node, "", "").await
     }
@@ -190,12 +189,13 @@ impl Trader {
         trader
     }
 
-    /// Has ann log in at the exchange, as her browser does it; gives what the executor says to that.
+    /// Runs ann's OAuth login at the exchange as a browser would, and returns the trader's
+    /// response. `consent` is `allow` or `deny`.
     pub async fn log_in(&self, exchange: &Exchange, consent: &str) -> (u16, Value) {
         self.log_in_and_choose(exchange, consent, None).await
     }
 
-    /// The same; with a number, she chooses the account at the broker that has it.
+    /// Like [`Self::log_in`], then selects the broker account with `number`, if given.
     pub async fn log_in_and_choose(
         &self,
         exchange: &Exchange,
@@ -230,7 +230,7 @@ impl Trader {
         chosen.expect("it answers")
     }
 
-    /// Writes more settings below those that there are.
+    /// Appends to the settings file.
     pub fn add_settings(&self, extra: &str) {
         self.edit_settings(|text| format!("{text}\n{extra}\n"));
     }
@@ -242,22 +242,23 @@ impl Trader {
         fs::write(&path, edit(&text)).expect("a file can be written");
     }
 
-    /// The setting `data_dir`.
+    /// Returns the trader's data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// The id of its process.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.process.id()
     }
 
-    /// The log of all its runs.
+    /// Returns the output of all runs so far.
     pub fn log(&self) -> String {
         self.process.log()
     }
 
-    /// Waits until it has first read ann's account: later fills are reported, earlier ones are not.
+    /// Waits until the trader has read ann's fills for the first time. Only later fills are
+    /// reported.
     pub async fn wait_for_fill_baseline(&self) {
         let baseline = self.data_dir().join("elsewhere-ann");
         eventually_within(4 * DEFAULT_TIMEOUT, "the account is read", async || {
@@ -266,18 +267,19 @@ impl Trader {
         .await;
     }
 
-    /// `kill -9`, and a new start.
+    /// Kills the trader with SIGKILL and starts it again.
     pub async fn kill_and_restart(&mut self) {
         self.kill();
         self.start_with_wrapper(&[]).await;
     }
 
-    /// `kill -9`.
+    /// Kills the trader with SIGKILL.
     pub fn kill(&mut self) {
         self.process.kill9();
     }
 
-    /// Starts it again after [`Self::kill`], as the last arguments of a `wrapper` unless that is empty.
+    /// Starts the trader again after [`Self::kill`], through the `wrapper` command unless that is
+    /// empty.
     pub async fn start_with_wrapper(&mut self, wrapper: &[&str]) {
         self.process = launch(&self.dir, wrapper);
         self.wait_until_listening().await;
@@ -285,7 +287,7 @@ impl Trader {
 
     async fn wait_until_listening(&mut self) {
         let address = self.address.clone();
-        // Its log is that of all its runs.
+        // Probe the port, since the log also contains the startup lines of earlier runs.
         let started_at = std::time::Instant::now();
         while tokio::net::TcpStream::connect(&address).await.is_err() {
             self.process.assert_alive();
@@ -298,7 +300,7 @@ impl Trader {
         }
     }
 
-    /// Asks its API; none, if there was no answer.
+    /// Sends a request to the trader's API. Returns `None` if there was no response.
     pub async fn request(&self, method: &str, path: &str, body: &Value) -> Option<(u16, Value)> {
         let stream = tokio::net::TcpStream::connect(&self.address).await.ok()?;
         let mut http = RawHttp::from_stream(Box::new(stream), &self.address);
@@ -314,7 +316,7 @@ impl Trader {
             .map(|response| (response.status, response.json()))
     }
 
-    /// What its API has there; panics unless it has it.
+    /// Sends a GET to the trader's API, asserts a 200, and returns the JSON body.
     pub async fn get(&self, path: &str) -> Value {
         let response = self.request("GET", path, &Value::Null).await;
         let (status, found) = response.expect("it answers");
@@ -322,7 +324,7 @@ impl Trader {
         found
     }
 
-    /// Waits until what its API has there is so, in the words of `what`.
+    /// Polls `path` until its JSON satisfies `predicate`. Panics with `what` on timeout.
     pub async fn wait_until(&self, what: &str, path: &str, predicate: impl Fn(&Value) -> bool) {
         eventually(what, async || {
             let response = self.request("GET", path, &Value::Null).await;
@@ -331,7 +333,7 @@ impl Trader {
         .await;
     }
 
-    /// Runs a command, given as one line; gives whether it went well, and what it printed.
+    /// Runs a CLI command given as one line. Returns whether it succeeded, and its output.
     pub fn command(&self, line: &str) -> (bool, String) {
         let config = self.dir.path().join("trader.toml");
         let config = config.to_str().expect("a path in UTF-8");
@@ -339,20 +341,20 @@ impl Trader {
         run(&words.chain(["--config", config]).collect::<Vec<_>>())
     }
 
-    /// Runs a command that must go well; gives what it printed.
+    /// Runs a CLI command, asserts success, and returns its output.
     pub fn run_ok(&self, line: &str) -> String {
         let (succeeded, output) = self.command(line);
         assert!(succeeded, "{line}: {output}");
         output
     }
 
-    /// Places an order for ann, such as `buy 2 AAPL --limit 90`, under this name.
+    /// Places an order for ann with this id, such as `buy 2 AAPL --limit 90`.
     pub fn order(&self, id: &str, order: &str) -> String {
         self.run_ok(&format!("order {order} --account ann --id {id}"))
     }
 }
 
-/// Runs a command that needs no executor.
+/// Runs a CLI command that needs no running trader. Returns whether it succeeded, and its output.
 pub fn run(args: &[&str]) -> (bool, String) {
     let output = Command::new(binary()).args(args).output();
     let output = output.expect("it can be started");

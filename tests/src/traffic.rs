@@ -1,5 +1,5 @@
-//! Many numbered events from several nodes of a cluster, to readers on all of its nodes: each must
-//! get each once, and those of one emitter and room in order.
+//! Background traffic for cluster tests: several nodes emit numbered events, and readers check that
+//! each arrives exactly once, in order per emitter and room.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,36 +13,35 @@ use crate::node::API_KEY;
 use crate::raw_http::RawHttp;
 use crate::{DEFAULT_TIMEOUT, RunningCluster, SioClient};
 
-/// Rooms that the events go to in turn; each has a reader on every node.
+/// Number of rooms that events go to in turn. Each has one reader per reading node.
 const ROOM_COUNT: usize = 6;
 
-/// How often each emitter sends a batch.
+/// Interval between an emitter's batches.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Traffic that flows until it is stopped.
+/// Running emitters and readers.
 pub struct Traffic {
     stop: watch::Sender<bool>,
-    /// What each emitter has sent to each room.
+    /// Emitter tasks. Each returns the number of events it sent to each room.
     emitters: Vec<JoinHandle<[u64; ROOM_COUNT]>>,
     readers: Vec<Reader>,
 }
 
-/// What came of it, over all readers.
+/// Delivery statistics over all readers.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct TrafficStats {
-    /// Events that emitters sent, each to one room.
+    /// Number of events emitted, each to one room.
     pub sent: u64,
-    /// Events that readers should have got.
+    /// Number of deliveries expected.
     pub expected: u64,
-    /// Events that they did not.
+    /// Number of expected deliveries that did not happen.
     pub lost: u64,
-    /// Events that came again, or after a later one.
+    /// Number of events received twice or out of order.
     pub duplicated: u64,
 }
 
 impl TrafficStats {
-    /// Nothing was lost and nothing came twice; panics, showing it, if something did or if there
-    /// was nothing at all.
+    /// Asserts that there was traffic, and that no event was lost or duplicated.
     pub fn assert_exactly_once(&self) {
         assert!(
             self.expected > 0 && self.lost == 0 && self.duplicated == 0,
@@ -57,17 +56,17 @@ struct Reader {
     task: JoinHandle<()>,
 }
 
-/// What a reader has got.
+/// Delivery state of one reader.
 struct ReaderProgress {
-    /// By emitter, the number that is next.
+    /// Next expected sequence number for each emitter.
     next: Vec<u64>,
     lost: u64,
     duplicated: u64,
 }
 
 impl Traffic {
-    /// Readers on nodes of these names get what nodes of those emit: `rate` events a second
-    /// altogether.
+    /// Starts readers on the nodes `readers_on` and emitters on `emitters_on`, at a total of `rate`
+    /// events per second.
     pub async fn start(
         cluster: &RunningCluster,
         readers_on: &[&str],
@@ -102,7 +101,7 @@ impl Traffic {
         }
     }
 
-    /// Stops emitting, waits for what is on its way, and tells what came of it.
+    /// Stops emitting, waits for events in flight, and returns the statistics.
     pub async fn stop(self) -> TrafficStats {
         let _ = self.stop.send(true);
         let mut sent = Vec::new();
@@ -178,7 +177,7 @@ async fn read(mut client: SioClient, progress: Arc<Mutex<ReaderProgress>>) {
 struct Emitter {
     number: usize,
     private: String,
-    /// Events in a batch, on average.
+    /// Average number of events per batch.
     per_batch: f64,
     sent: [u64; ROOM_COUNT],
 }
@@ -187,7 +186,7 @@ impl Emitter {
     async fn run(mut self, stopped: watch::Receiver<bool>) -> [u64; ROOM_COUNT] {
         let mut http = RawHttp::connect(&self.private).await;
         let mut ticker = interval(BATCH_INTERVAL);
-        // Late batches are made up for, so that the rate is what was asked for.
+        // Catch up on missed ticks to maintain the requested rate.
         ticker.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let (mut owed, mut room) = (0.0, self.number);
         while !*stopped.borrow() {

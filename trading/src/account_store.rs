@@ -1,4 +1,5 @@
-//! Accounts that were added through the API. Each is a file in `accounts`, encrypted with `token_key`.
+//! Storage for accounts added through the API. Each is a file in `accounts`, encrypted with
+//! `token_key`.
 
 use std::{
     collections::BTreeMap,
@@ -16,14 +17,14 @@ use crate::{
     settings::{Account, AccountRequest, Settings, SettingsError},
 };
 
-/// The fields of a request, without `name`.
+/// Fields of an account request, without `name`.
 pub(crate) type AccountFields = Map<String, Value>;
 
-/// The content of a file.
+/// Decrypted contents of an account's file.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct StoredAccount {
     pub(crate) fields: AccountFields,
-    /// Whether its key was deleted.
+    /// Whether the account's broker key was deleted.
     pub(crate) is_disconnected: bool,
 }
 
@@ -50,7 +51,8 @@ impl AccountStore {
         }
     }
 
-    /// Fails if any cannot be read: its open orders would go unwatched.
+    /// Loads all stored accounts. Fails if any cannot be read, because its open orders would go
+    /// unmonitored.
     pub(crate) fn load_all(&self) -> Result<BTreeMap<String, Account>, SettingsError> {
         let mut accounts = BTreeMap::new();
         let entries = match fs::read_dir(&self.dir) {
@@ -59,7 +61,7 @@ impl AccountStore {
         };
         for entry in entries {
             let name = entry.map_err(file_error(&self.dir))?.file_name();
-            // No name has a point, but the leftover of an interrupted write has.
+            // Account names contain no dot; temporary files left by an interrupted write do.
             if let Some(name) = name.to_str().filter(|name| !name.contains('.')) {
                 accounts.insert(name.to_owned(), self.load(name)?.resolve(name)?);
             }

@@ -1,4 +1,4 @@
-//! The desk of one account: it carries out the account's orders.
+//! The account worker, which executes the orders of one account at its broker.
 
 use std::{
     io,
@@ -50,12 +50,12 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// From a failure to the next try.
+/// Base delay before retrying after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The same, at most.
+/// Upper bound of the exponential backoff between reconnects of the update stream.
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Why an order is not taken.
+/// Error from placing, replacing or resolving an order.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OrderError {
     #[error("another order has this id")]
@@ -70,15 +70,15 @@ pub(crate) enum OrderError {
     Journal(#[from] JournalWriteError),
 }
 
-/// What the broker says of the account itself.
+/// Result of verifying the account's identity with the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AccountStatus {
-    /// It has not answered yet.
+    /// The broker has not responded yet.
     Unconfirmed,
     Confirmed,
     /// The account's key or login was deleted on request.
     Disconnected,
-    /// It is not the account that was meant.
+    /// The credentials belong to a different account or environment than configured.
     Mismatch(String),
 }
 
@@ -89,24 +89,24 @@ pub(crate) struct AccountWorker {
     journal: Journal,
     book: Mutex<OrderBook>,
     status: Mutex<AccountStatus>,
-    /// The last failure, until something succeeds.
+    /// Last broker error. Cleared by the next successful request.
     last_error: Mutex<Option<BrokerError>>,
-    /// Why the broker takes no orders, or only some.
+    /// Trading restriction reported by the broker.
     restriction: Mutex<Option<String>>,
-    /// The broker's number for the account.
+    /// The broker's account number, once known.
     account_number: OnceLock<String>,
-    /// Why its owner is not told, if that is so.
+    /// Error from the last notification to the gateway, if it failed.
     notify_error: Mutex<Option<String>>,
-    /// Open orders that the user has made elsewhere.
+    /// Open orders that were placed outside the trader.
     external_orders: Mutex<Vec<ListedOrder>>,
-    /// Somebody has logged in at the broker.
+    /// Signalled when the user logs in at the broker.
     login_completed: Notify,
-    /// Something has happened to an order that is not known.
+    /// Signalled when an unknown order changes, to trigger reconciliation.
     reconcile_needed: Notify,
     changed: Notify,
     metrics: Arc<Metrics>,
     account_cache: risk_checks::AccountCache,
-    /// Held from the check of an order until it is in the book, so that the next check counts it.
+    /// Held from an order's risk check until it is in the book, so that the next check includes it.
     admission: tokio::sync::Mutex<()>,
     flattenings: flatten::FlattenStore,
     market: market::MarketHoursCache,
@@ -114,14 +114,14 @@ pub(crate) struct AccountWorker {
     fill_paths: external_trades::FillLogPaths,
     has_external_trade: Notify,
     holdings: Mutex<HoldingsLog>,
-    /// Changed only while the book is locked.
+    /// Set only while the book is locked.
     is_closed: AtomicBool,
     fees: fees::FeeLog,
     notices: notices::NoticeQueue,
-    /// Whether the gateway has the last portfolio.
+    /// Whether the gateway has the latest portfolio.
     pub(crate) is_portfolio_synced: AtomicBool,
     halt: HaltFiles,
-    /// Holds the broker's number for the account.
+    /// File that stores the broker's account number.
     account_number_path: PathBuf,
 }
 
@@ -193,7 +193,7 @@ impl AccountWorker {
         lock(&self.status).clone()
     }
 
-    /// What goes wrong with the broker, or else with the gateway.
+    /// Returns the current broker error or, failing that, the gateway error.
     pub(crate) fn last_error(&self) -> Option<String> {
         let notify_error = || {
             let reason = lock(&self.notify_error).clone()?;
@@ -207,7 +207,7 @@ impl AccountWorker {
             .or_else(notify_error)
     }
 
-    /// Why nothing new is sent, if that is so. Looks into the book.
+    /// Returns why new orders are not being sent, if they are not. Locks the book.
     pub(crate) fn send_blocker(&self) -> Option<String> {
         match self.status() {
             _ if self.is_halted() => Some("halted".into()),
@@ -228,7 +228,8 @@ impl AccountWorker {
         }
     }
 
-    /// The gateway takes what happens, or does not.
+    /// Records the result of the latest notification to the gateway (`None` for success). Logs only
+    /// when notifications start or stop failing.
     pub(crate) fn set_notify_error(&self, error: Option<String>) {
         let had_error = std::mem::replace(&mut *lock(&self.notify_error), error.clone()).is_some();
         match error {
@@ -238,7 +239,7 @@ impl AccountWorker {
         }
     }
 
-    /// Takes an order. One that is there already is the same order.
+    /// Journals a new order. Idempotent: the same id and request return the existing order.
     pub(crate) async fn place(&self, id: &str, request: OrderRequest) -> Result<Order, OrderError> {
         if let AccountStatus::Mismatch(reason) = self.status() {
             return Err(OrderError::WrongAccount(reason));
@@ -261,7 +262,7 @@ impl AccountWorker {
             .ok_or(OrderError::DuplicateId)
     }
 
-    /// Wants an order to end; none, if there is no such order.
+    /// Requests cancellation of an order. Returns `None` if there is no such order.
     pub(crate) async fn cancel(&self, id: &str) -> Result<Option<Order>, JournalWriteError> {
         let cancel_event = |book: &mut OrderBook| {
             let order = book.order(id)?;
@@ -272,7 +273,7 @@ impl AccountWorker {
         Ok(self.book().order(id).cloned())
     }
 
-    /// Wants another order in the place of one; none, if there is no such order.
+    /// Requests replacement of an order. Returns `None` if there is no such order.
     pub(crate) async fn replace(
         &self,
         id: &str,
@@ -283,7 +284,7 @@ impl AccountWorker {
             let Some(order) = book.order(id) else {
                 return Ok(None);
             };
-            // Whoever missed the answer asks again.
+            // A retry of the same replacement succeeds without a new event.
             if order.already_targets(&terms) && !order.state.is_final() {
                 None
             } else if let Some(reason) = order.replace_blocker(&terms) {
@@ -299,7 +300,8 @@ impl AccountWorker {
         Ok(self.book().order(id).cloned())
     }
 
-    /// Takes in which order at the broker one is, as a person says; none, if there is no such order.
+    /// Records which broker order an ambiguous order is, as determined by a person. Returns `None`
+    /// if there is no such order.
     pub(crate) async fn resolve_manually(
         &self,
         id: &str,
@@ -327,12 +329,12 @@ impl AccountWorker {
         Ok(self.book().order(id).cloned())
     }
 
-    /// Open orders at the broker that this program has not sent.
+    /// Returns the open orders that were placed outside the trader.
     pub(crate) fn external_orders(&self) -> Vec<ListedOrder> {
         lock(&self.external_orders).clone()
     }
 
-    /// Decides anew whether anything new may be sent.
+    /// Updates whether the book may send orders, after a change of halt or account status.
     pub(crate) fn refresh_send_gate(&self) {
         let mut book = self.book();
         book.may_send = !self.is_halted();
@@ -341,7 +343,7 @@ impl AccountWorker {
         self.changed.notify_waiters();
     }
 
-    /// Why the broker would take no request now, if that is so.
+    /// Returns an error if the broker is currently rate-limiting the account.
     fn rate_limit_error(&self) -> Option<BrokerError> {
         self.broker.rate_limited_for().map(BrokerError::RateLimited)
     }
@@ -358,7 +360,7 @@ impl AccountWorker {
         Ok(account_snapshot)
     }
 
-    /// What its owner is to be told next, once it is certain.
+    /// Waits for the next order notification, and returns it once its event is durable.
     pub(crate) async fn next_notification(
         &self,
     ) -> Result<(OrderNotification, Order), JournalWriteError> {
@@ -386,7 +388,7 @@ impl AccountWorker {
         }
     }
 
-    /// Its owner was told.
+    /// Journals that a notification was delivered.
     pub(crate) async fn mark_notified(
         &self,
         notification: OrderNotification,
@@ -400,7 +402,7 @@ impl AccountWorker {
         written.await
     }
 
-    /// Works until the disk fails.
+    /// Runs the worker until a journal write fails.
     pub(crate) async fn run(&self) -> JournalWriteError {
         if self.account.is_disconnected {
             return std::future::pending().await;
@@ -437,7 +439,7 @@ impl AccountWorker {
         }
     }
 
-    /// Ends orders whose time is over, also while the broker takes no requests.
+    /// Fails orders whose deadline has passed, even while the broker is rate-limiting.
     async fn expire_overdue_orders(&self) -> JournalWriteError {
         let mut was_rate_limited = false;
         loop {
@@ -465,7 +467,8 @@ impl AccountWorker {
         }
     }
 
-    /// Takes in what happens to an order, and has it written. Fails if the desk is closed.
+    /// Applies an event to the book and queues it for the journal. The future resolves once it is
+    /// durable, and fails if the worker is closed.
     fn record(
         &self,
         book: &mut OrderBook,
@@ -483,9 +486,9 @@ impl AccountWorker {
         };
         let order = book.order(order);
         match (&record.event, order) {
-            // Sent for the first time.
+            // First send of this order.
             (OrderEvent::Sending, Some(order)) if order.sent_at == 0 => {
-                // One that takes the place of another has waited since that one's end.
+                // A replacement has been waiting only since its predecessor ended.
                 let since = order.replaced_at().unwrap_or(order.created_at);
                 self.metrics.record_send(record.at.saturating_sub(since));
             }
@@ -497,12 +500,13 @@ impl AccountWorker {
         Either::Right(self.journal.write(record))
     }
 
-    /// Has something written that happens to an order.
+    /// Records an event and waits until it is durable.
     async fn record_event(&self, order: &str, event: OrderEvent) -> Result<(), JournalWriteError> {
         self.record_if(order, |_| Some(event)).await.map(drop)
     }
 
-    /// Has written what follows for an order, if anything does; says whether that is so.
+    /// Records the event that `decide` returns, if any, and waits until it is durable. Returns
+    /// whether there was one.
     async fn record_if(
         &self,
         order: &str,
@@ -527,7 +531,7 @@ impl AccountWorker {
             _ => RETRY_DELAY / 10,
         };
         match error.needs_login() {
-            // That may be over any moment.
+            // A login ends the backoff early.
             true => drop(tokio::time::timeout(delay, self.login_completed.notified()).await),
             false => tokio::time::sleep(delay).await,
         }

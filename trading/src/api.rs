@@ -1,4 +1,4 @@
-//! The HTTP API: programs on this machine place orders and look at them.
+//! HTTP API through which local programs place and query orders.
 
 use std::{
     path::PathBuf,
@@ -40,13 +40,13 @@ pub(crate) use requests::{NewOrderBody, ReplaceOrderBody};
 pub(crate) use strict::{RequestId, from_object};
 use strict::{parse_body, reject_ignored_input};
 
-/// Orders that a list has, unless it is asked for more; and at most.
+/// Default and maximum number of orders in a list response.
 const LIST_LIMITS: (usize, usize) = (100, 1_000);
 
 #[derive(Clone)]
 pub(crate) struct Api {
     pub(crate) keys: ApiKeys,
-    /// What the node signs with.
+    /// Secret with which the gateway signs hook requests.
     pub(crate) hook_secret: Option<Secret>,
     pub(crate) oauth: Arc<OAuth>,
     pub(crate) metrics: Arc<Metrics>,
@@ -54,12 +54,12 @@ pub(crate) struct Api {
     pub(crate) workers: Vec<Arc<AccountWorker>>,
     pub(crate) data_dir: PathBuf,
     pub(crate) journal: Journal,
-    /// Has the settings read anew.
+    /// Channel for requesting a settings reload.
     pub(crate) reload: mpsc::Sender<serve::ReloadRequest>,
     pub(crate) account_commands: mpsc::Sender<AccountCommand>,
 }
 
-/// A status with its code and a message.
+/// HTTP status, error code and message of a failed request.
 pub(crate) type ApiError = (StatusCode, &'static str, String);
 
 pub(crate) type ApiResult = Result<(StatusCode, Value), ApiError>;
@@ -100,7 +100,8 @@ fn order_error(worker: &AccountWorker, error: OrderError) -> ApiError {
     (StatusCode::CONFLICT, code, error.to_string())
 }
 
-/// Nothing may be planned for a disconnected account: it would happen whenever that is connected again.
+/// Rejects requests for a disconnected account. Anything queued for it would run whenever it is
+/// reconnected.
 fn ensure_connected(worker: &AccountWorker) -> Result<(), ApiError> {
     match worker.status() == AccountStatus::Disconnected {
         true => Err(order_error(worker, OrderError::Disconnected)),
@@ -108,12 +109,12 @@ fn ensure_connected(worker: &AccountWorker) -> Result<(), ApiError> {
     }
 }
 
-/// A limit of the account's own forbids it.
+/// Error for an order that violates the account's risk limits.
 fn limit_exceeded(reason: String) -> ApiError {
     (StatusCode::UNPROCESSABLE_ENTITY, "limit", reason)
 }
 
-/// Why a desk has not written something.
+/// Error for a failed write: either the worker was closed during the request, or the disk failed.
 fn write_error(worker: &AccountWorker) -> ApiError {
     if !worker.is_closed() {
         return storage_error(());
@@ -140,7 +141,7 @@ impl Api {
             Ok(request) => request,
             Err(too_large) => return Ok(too_large),
         };
-        // The accounts and keys of now, however long the body took.
+        // Take the accounts and keys only after the body has been read, so that they are current.
         api.load_full().respond(request).await
     }
 
@@ -152,7 +153,7 @@ impl Api {
             let metrics = self.metrics.clone().render_prometheus().await;
             return Ok(http::text(prometheus::CONTENT_TYPE, metrics));
         }
-        // What was asked for is done even if the caller leaves meanwhile.
+        // Spawned so that the request completes even if the caller disconnects.
         let work = tokio::spawn(async move {
             if request.path == "/login" {
                 let (page, account) = self.oauth.handle_callback(&request).await;
@@ -302,7 +303,7 @@ impl Api {
         }
     }
 
-    /// Lets those in whose key is for what they ask.
+    /// Checks that the request's API key has the scope that the route requires.
     fn authorize(&self, request: &HttpRequest) -> Result<(), ApiError> {
         let path = request.path.trim_matches('/');
         let path = path.strip_prefix("api/v1/").unwrap_or(path);
@@ -325,7 +326,8 @@ impl Api {
         Err((StatusCode::FORBIDDEN, "forbidden", message))
     }
 
-    /// Takes an order. By its id a repeat is told from another one.
+    /// Validates and places an order. The order id is the idempotency key: a retry returns the same
+    /// order.
     pub(crate) async fn place(&self, worker: &AccountWorker, new_order: NewOrderBody) -> ApiResult {
         let request = new_order.to_order_request().map_err(bad_request)?;
         let Some(id) = new_order.id.as_ref().map(|id| &*id.0) else {
@@ -350,7 +352,7 @@ impl Api {
         let is_taken = self.workers.iter().any(|other| is_in_other_account(&other));
         ensure_connected(worker)?;
         let _admission = worker.lock_admission(&request).await;
-        // A repeat is the same order, and was allowed.
+        // A retry has already passed these checks.
         if !is_taken && worker.book().order(id).is_none() {
             if let Some(reason) = worker.flatten_blocker() {
                 return Err((StatusCode::CONFLICT, "flattening", reason));
@@ -422,9 +424,9 @@ impl Api {
         found.ok_or_else(|| not_found(&format!("order {id:?}")))
     }
 
-    /// An order and all that happened to it, also if it ended long ago.
+    /// Returns an order and its event history, including for archived orders.
     async fn history(&self, id: &str) -> Result<Value, ApiError> {
-        // An exit begins with its entry.
+        // An exit's history starts with its entry order.
         let entry = [".profit", ".loss"]
             .iter()
             .find_map(|end| id.strip_suffix(end));
@@ -437,7 +439,7 @@ impl Api {
         });
         let histories = histories.await.ok().and_then(Result::ok);
         let mut histories = histories.ok_or_else(|| storage_error(()))?;
-        // An account that is gone may have used the same id.
+        // A removed account may have used the same order id.
         let latest = histories.iter().flatten().max_by_key(|record| record.at);
         let owner = self.order(id).ok().map(|(worker, _)| worker.name.clone());
         let owner = owner.or_else(|| Some(latest?.account.clone()));
@@ -458,7 +460,7 @@ impl Api {
         Ok(json!({"order": order, "story": history}))
     }
 
-    /// An account, and until when its user's login holds.
+    /// Renders an account's status, including when its broker login expires.
     pub(crate) fn account_status(&self, worker: &AccountWorker) -> Value {
         let mut body = account_summary(worker);
         let ends = self.oauth.login_expires_at(&worker.name);
@@ -499,7 +501,7 @@ fn account_summary(worker: &AccountWorker) -> Value {
     })
 }
 
-/// An order, and why it waits.
+/// Renders an order, with the reason why it is waiting, if any.
 pub(crate) fn order_response(worker: &AccountWorker, order: &Order) -> Value {
     let mut order_response = order_json::render_order(&worker.name, order);
     if let Some(reason) = worker.wait_reason(order) {
@@ -508,7 +510,7 @@ pub(crate) fn order_response(worker: &AccountWorker, order: &Order) -> Value {
     order_response
 }
 
-/// The newest first, and then the open ones that were made elsewhere.
+/// Lists own orders, newest first, followed by open external orders.
 pub(crate) fn list_orders(
     worker: &AccountWorker,
     is_open: bool,

@@ -1,4 +1,5 @@
-//! PURE: the orders of one account, what their owner is still to be told, and what comes next.
+//! PURE: the order book of one account: its orders, pending notifications, and the scheduling of
+//! the next action.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
@@ -21,17 +22,17 @@ use cover::RecentFill;
 pub(crate) use origin::Origin;
 use protective_stops::exit_ids;
 
-/// From one look at an order that the broker has to the next, at least, in ms.
+/// Minimum interval between polls of a working order.
 const MIN_POLL_INTERVAL_MS: u64 = 2_000;
-/// What happened longer ago is no news, in ms.
+/// Time for which a finished order or a lost stop counts as recent.
 const RECENT_WINDOW_MS: u64 = 24 * 3_600_000;
-/// Of the requests that a broker allows, looks at such orders take one in so many.
+/// Polls of working orders use at most one in this many of the broker's allowed requests.
 const POLL_BUDGET_DIVISOR: u64 = 3;
 
-/// What the journal holds.
+/// Journal entry: one event of one order.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct JournalRecord {
-    /// In ms since 1970.
+    /// Time of the event, in ms since the Unix epoch.
     pub(crate) at: u64,
     pub(crate) account: String,
     pub(crate) order: String,
@@ -40,38 +41,38 @@ pub(crate) struct JournalRecord {
 
 #[derive(Debug, Default)]
 pub(crate) struct OrderBook {
-    /// How many requests the broker allows in a minute.
+    /// The broker's rate limit.
     requests_per_minute: u64,
-    /// What the broker can do.
     pub(crate) capabilities: BrokerCapabilities,
     orders: BTreeMap<String, Order>,
-    /// Their ids, by every id that the broker has ever given them.
+    /// Order ids, keyed by every id that the broker has assigned to them.
     broker_ids: HashMap<String, String>,
-    /// Those of which something may still become.
+    /// Ids of orders that may still change or need an action.
     open: BTreeSet<String>,
-    /// Those that have opened a position which their exits have not closed.
+    /// Ids of entry orders whose position has not been closed by their exits yet.
     open_brackets: BTreeSet<String>,
-    /// Those whose exits have nothing left to close, and of which the broker has one open all the same.
+    /// Ids of entry orders with nothing left to close that still have an exit open at the broker.
     orphaned_brackets: BTreeSet<String>,
-    /// Those that the broker must be asked about before anything new is sent: nobody knows what became of
-    /// them while this program did not run.
+    /// Ids of orders that may have changed while the trader was down. Nothing new is sent until
+    /// they are reconciled with the broker.
     unreconciled: BTreeSet<String>,
-    /// What was traded of late.
+    /// Fills that the broker's position list may not include yet.
     recent_fills: Vec<RecentFill>,
     notifications: VecDeque<OrderNotification>,
-    /// Whether anything new may be sent.
+    /// Whether new orders may be sent, that is, the account is not halted.
     pub(crate) may_send: bool,
-    /// What the ids of orders begin with that close all positions: they are sent all the same.
+    /// Id prefix of the orders of a flatten job, which are sent even while halted.
     pub(crate) flatten_prefix: Option<String>,
-    /// Whether the broker's account is the one that these orders are for. Before that it is asked nothing.
+    /// Whether the broker account is confirmed to be the expected one. No order requests are made
+    /// until then.
     pub(crate) is_confirmed: bool,
 }
 
-/// What is to be done next.
+/// Result of scheduling: an action to run now, or how long to wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NextAction {
     Run(String, OrderAction),
-    /// Nothing until then.
+    /// No action is due before this time.
     WaitUntil(u64),
     Idle,
 }
@@ -84,14 +85,14 @@ impl OrderBook {
         }
     }
 
-    /// An order, from all that happened to it and to its entry.
+    /// Rebuilds one order from its journal records and those of its entry order.
     pub(crate) fn replay_order(records: &[JournalRecord], id: &str) -> Option<Order> {
         let mut book = Self::new(NonZeroU32::MIN);
         records.iter().for_each(|record| book.apply(record));
         book.orders.remove(id)
     }
 
-    /// Takes in what happened.
+    /// Applies a journal record.
     pub(crate) fn apply(&mut self, record: &JournalRecord) {
         if let OrderEvent::Notified(id) = &record.event {
             self.notifications
@@ -109,7 +110,7 @@ impl OrderBook {
         self.apply_event(&record.order, &record.event, record.at);
         if let OrderEvent::Reported(report) = &record.event
             && let Some(order) = self.orders.get(&record.order)
-            // It may have been replaced by this view.
+            // Skip reports about a predecessor of the order.
             && order.last_report.as_ref().is_some_and(|last_report| last_report.id == report.id)
         {
             for (at, (exit, leg)) in order
@@ -120,7 +121,7 @@ impl OrderBook {
             {
                 let id = exit.id.clone();
                 if before.get(at) == Some(leg) && self.orders.contains_key(&id) {
-                    // Its own looks are newer.
+                    // The leg is unchanged in this report, and its own polls are newer.
                     continue;
                 }
                 self.orders.entry(id.clone()).or_insert(exit);
@@ -140,7 +141,7 @@ impl OrderBook {
             let ids = reports.map(|report| (report.id.clone(), id.to_owned()));
             self.broker_ids.extend(ids);
         }
-        // One that the broker itself has replaced is open, and so are its exits.
+        // An order replaced by the broker itself stays open, and so do its exits.
         let is_new = order.client_id() != client_id && order.state == OrderState::Queued;
         let is_replaced = is_new && order.has_exits();
         notifications
@@ -148,7 +149,7 @@ impl OrderBook {
             .for_each(|notifications| self.record_recent_fill(notifications));
         self.notifications.extend(notifications);
         if is_replaced {
-            // Another order is in its place, and will have exits of its own.
+            // The replacement order will get new exits.
             for exit in exit_ids(id) {
                 self.orders.remove(&exit);
                 self.open.remove(&exit);
@@ -178,12 +179,13 @@ impl OrderBook {
         }
     }
 
-    /// Those of which something may still become.
+    /// Returns the orders that may still change or need an action.
     fn open(&self) -> impl Iterator<Item = &Order> {
         self.open.iter().filter_map(|id| self.orders.get(id))
     }
 
-    /// All that was known before the start is taken in.
+    /// Called after the journal has been replayed at startup. Marks the orders that need
+    /// reconciliation.
     pub(crate) fn finish_replay(&mut self, now: u64) {
         let orders = &self.orders;
         self.open.retain(|id| {
@@ -226,7 +228,7 @@ impl OrderBook {
         };
         let due = actions().filter(|(at, ..)| *at <= now);
         if let Some((_, action, order)) = due.min_by_key(|(at, action, order)| {
-            // Whoever has waited longest, so that none is forgotten.
+            // Within a priority, pick the longest overdue, so that no order starves.
             (priority(*action, order.state), *at, order.created_at)
         }) {
             return NextAction::Run(order.id.clone(), action);
@@ -237,18 +239,19 @@ impl OrderBook {
             .map_or(NextAction::Idle, NextAction::WaitUntil)
     }
 
-    /// Whether an order may be sent now, as far as nobody has halted it.
+    /// Returns whether an order may be sent, as far as halts are concerned.
     pub(crate) fn may_send_order(&self, order: &Order) -> bool {
         self.may_send || self.is_flatten_order(&order.id)
     }
 
-    /// Whether an order is one of those that close all positions.
+    /// Returns whether an order belongs to the current flatten job.
     pub(crate) fn is_flatten_order(&self, id: &str) -> bool {
         let prefix = self.flatten_prefix.as_deref();
         prefix.is_some_and(|prefix| id.starts_with(prefix))
     }
 
-    /// An order that waits for something that is too late now, and why it fails. For that no broker is asked.
+    /// Returns the id of an order whose send or replace deadline has passed, and the failure
+    /// reason. Needs no broker request.
     pub(crate) fn next_overdue(&self, now: u64) -> Option<(String, String)> {
         let mut actions = self
             .open()
@@ -261,7 +264,8 @@ impl OrderBook {
         })
     }
 
-    /// Whether it is not known what became of another order that looks the same to the broker.
+    /// Returns whether a queued order must wait because an identical order has an unknown outcome,
+    /// at a broker that could not tell the two apart.
     pub(crate) fn has_unresolved_duplicate(&self, order: &Order) -> bool {
         let is_unknown = |other: &&Order| {
             let is_unknown = matches!(other.state, OrderState::Unknown | OrderState::NeedsReview);
@@ -271,20 +275,21 @@ impl OrderBook {
         !is_repeatable && order.state == OrderState::Queued && self.open().any(|it| is_unknown(&it))
     }
 
-    /// The orders at the broker that are known to be one of these.
+    /// Returns the broker ids that are known to belong to orders in this book.
     pub(crate) fn claimed_broker_ids(&self) -> HashSet<String> {
         let ids = self.orders.values().flat_map(Order::broker_ids);
         ids.map(str::to_owned).collect()
     }
 
-    /// Takes in that the broker is being asked for something.
+    /// Records that an action is being started for an order.
     pub(crate) fn record_attempt(&mut self, id: &str, action: OrderAction, now: u64) {
         if let Some(order) = self.orders.get_mut(id) {
             order.record_attempt(action, now);
         }
     }
 
-    /// Takes in what the broker said of an order; gives what is new.
+    /// Handles the result of polling an order (`None` if the broker does not have it). Returns the
+    /// event to journal, if anything changed.
     pub(crate) fn on_poll_result(
         &mut self,
         id: &str,
@@ -303,7 +308,8 @@ impl OrderBook {
         event
     }
 
-    /// Takes in what the broker said of an order that one has been before; gives what is new.
+    /// Handles the result of polling one of an order's predecessors. Returns the event to journal,
+    /// if it has new fills.
     pub(crate) fn on_predecessor_poll(
         &mut self,
         id: &str,
@@ -319,14 +325,14 @@ impl OrderBook {
         report.filter(|_| is_new).map(OrderEvent::Reported)
     }
 
-    /// The broker does not change an order in place.
+    /// Records that the broker rejected an in-place modification of an order.
     pub(crate) fn on_modify_rejected(&mut self, id: &str, reason: String) {
         if let Some(order) = self.orders.get_mut(id) {
             order.on_modify_rejected(reason);
         }
     }
 
-    /// Has the broker asked at once about all orders.
+    /// Schedules an immediate poll of all open orders.
     pub(crate) fn poll_all_now(&mut self) {
         for open in &self.open {
             if let Some(order) = self.orders.get_mut(open) {
@@ -335,8 +341,8 @@ impl OrderBook {
         }
     }
 
-    /// Has the broker asked at once about an order to which something has happened; says whether it is one of
-    /// these. Exits have names that only the broker knows.
+    /// Schedules an immediate poll of the order that a stream update refers to. Returns whether it
+    /// is one of ours. Exits are matched by broker id, since the broker assigns their client ids.
     pub(crate) fn on_stream_update(&mut self, update: &StreamUpdate<'_>) -> bool {
         let order_id = update.client_id.split('/').next().unwrap_or_default();
         let matches_update = |order: &Order| {
@@ -355,7 +361,7 @@ impl OrderBook {
                 return true;
             }
         }
-        // It has ended, and something has happened to it all the same.
+        // The order is finished, but may have received a late fill.
         let order = match self.orders.contains_key(order_id) {
             true => self.orders.get_mut(order_id),
             false => self.orders.values_mut().find(|order| matches_update(order)),
@@ -370,7 +376,8 @@ impl OrderBook {
         true
     }
 
-    /// The orders that ended before this time and that nobody waits for, with their exits.
+    /// Returns the ids of orders, with their exits, that finished before `at` and have no pending
+    /// notification.
     pub(crate) fn archivable_before(&self, at: u64) -> BTreeSet<String> {
         let waiting: HashSet<&str> = self
             .notifications
@@ -392,7 +399,7 @@ impl OrderBook {
         over
     }
 
-    /// Forgets orders.
+    /// Removes archived orders from memory.
     pub(crate) fn forget(&mut self, orders: &BTreeSet<String>) {
         self.orders.retain(|id, _| !orders.contains(id));
         self.broker_ids.retain(|_, id| !orders.contains(id));
@@ -403,7 +410,7 @@ impl OrderBook {
             .retain(|notification| !orders.contains(&notification.order));
     }
 
-    /// The ids of the orders, by the broker's ids.
+    /// Returns the map from broker ids to order ids.
     pub(crate) fn into_broker_ids(self) -> HashMap<String, String> {
         self.broker_ids
     }
@@ -412,7 +419,7 @@ impl OrderBook {
         self.orders.get(id)
     }
 
-    /// How many orders wait at the broker.
+    /// Returns the number of orders working at the broker.
     pub(crate) fn working_count(&self) -> usize {
         let working = self
             .open()
@@ -420,17 +427,17 @@ impl OrderBook {
         working.count()
     }
 
-    /// Whether anything was traded.
+    /// Returns whether any order has a fill.
     pub(crate) fn has_traded(&self) -> bool {
         self.orders.values().any(|order| !order.filled.is_zero())
     }
 
-    /// Whether it is still asked what became of open orders while this program did not run.
+    /// Returns whether startup reconciliation of open orders is still in progress.
     pub(crate) fn is_reconciling(&self) -> bool {
         !self.unreconciled.is_empty()
     }
 
-    /// Those of which something may still come, without a look at all that have ended.
+    /// Returns the orders that are not in a final state, without scanning the finished ones.
     pub(crate) fn unfinished(&self) -> impl Iterator<Item = &Order> {
         self.open().filter(|order| !order.state.is_final())
     }
@@ -439,16 +446,17 @@ impl OrderBook {
         self.orders.values()
     }
 
-    /// What its owner is to be told next.
+    /// Returns the oldest notification not yet delivered to the user.
     pub(crate) fn next_notification(&self) -> Option<&OrderNotification> {
         self.notifications.front()
     }
 
-    /// Whether an order with this id wants the same.
+    /// Returns whether the order with this id was submitted with the same request, or `None` if the
+    /// id is unused.
     pub(crate) fn matches_existing(&self, id: &str, request: &OrderRequest) -> Option<bool> {
         let order = self.orders.get(id)?;
         let original = order.original_request();
-        // When it was asked for does not make it another.
+        // A retry has a later deadline but is still the same order.
         let request = OrderRequest {
             valid_until: original.valid_until,
             ..request.clone()
@@ -457,12 +465,13 @@ impl OrderBook {
     }
 }
 
-/// Whether nothing more is to be done for an order.
+/// Returns whether an order is final and needs no further action.
 fn is_done(order: &Order, now: u64) -> bool {
     order.state.is_final() && order.next_action(now, 0, true).is_none()
 }
 
-/// What is done first: what ends something, then what is new or unknown.
+/// Priority of an action, lowest first: failures and warnings, cancels and modifications, sends and
+/// unknown orders, routine polls.
 fn priority(action: OrderAction, state: OrderState) -> u8 {
     match action {
         OrderAction::Refuse(_) | OrderAction::CheckUnprotected(_) | OrderAction::CancelOrphan => 0,

@@ -1,4 +1,4 @@
-//! The trait that all brokers implement, with its types.
+//! The `Broker` trait, and the types shared by its implementations.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -26,147 +26,158 @@ pub(crate) mod schwab;
 
 pub(crate) use account::select_account;
 
-/// Is told which order has changed, or that any may have.
+/// Callback for stream updates. Receives the order that changed, or `None` if any order may have
+/// changed.
 pub(crate) type UpdateCallback<'a> = dyn for<'b> Fn(Option<StreamUpdate<'b>>) + Send + Sync + 'a;
 
-/// One account at a broker.
+/// Client for one account at a broker.
 #[async_trait]
 pub(crate) trait Broker: Send + Sync {
-    /// Ready once the broker's limits allow one of the first three requests.
+    /// Waits until the rate limit allows a request. Callers await this before sending, polling,
+    /// modifying or canceling an order.
     async fn ready(&self);
 
-    /// How long the broker will take no requests at all, if that is so.
+    /// Returns the time until the broker accepts requests again, if it has rate-limited the
+    /// account.
     fn rate_limited_for(&self) -> Option<Duration> {
         None
     }
 
-    /// Whether an order that is sent again under the same name is the same order there.
+    /// Returns whether the broker deduplicates orders by client id, so that resending is safe.
     fn has_idempotent_orders(&self) -> bool {
         true
     }
 
-    /// Whether a sale can open a short position there. If not, the broker itself refuses to sell what is not held.
+    /// Returns whether a sale can open a short position. If not, the broker itself rejects sales of
+    /// shares that are not held.
     fn allows_short_sales(&self) -> bool {
         true
     }
 
-    /// Asks for other prices of an order that it has, so that the old ones hold until the new ones do, and nothing can be
-    /// traded twice. What comes of it is to be looked at.
+    /// Modifies an order's prices in place, so that the old prices apply until the new ones do and
+    /// nothing can trade twice. Poll the order for the result.
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError>;
 
-    /// Sends an order.
+    /// Submits an order.
     async fn send_order(&self, order: &Order) -> Result<OrderReport, BrokerError>;
 
-    /// What the broker has of an order. `taken` are those there that are known to be others.
+    /// Fetches an order's current state, or `None` if the broker does not have it. `claimed` holds
+    /// the broker ids known to belong to other orders.
     async fn poll_order(
         &self,
         order: &Order,
         claimed: &HashSet<String>,
     ) -> Result<Option<OrderReport>, BrokerError>;
 
-    /// Asks for an end, by the broker's own name. What comes of it is to be looked at.
+    /// Requests cancellation of the order with this broker id. Poll the order for the result.
     async fn cancel_order(&self, id: &str) -> Result<(), BrokerError>;
 
     async fn account_snapshot(&self) -> Result<AccountSnapshot, BrokerError>;
 
-    /// Why the broker takes no orders for the account, or only some, if it says so.
+    /// Returns the trading restriction on the account, if the broker reports one.
     async fn restriction(&self) -> Result<Option<String>, BrokerError> {
         Ok(None)
     }
 
-    /// The last price of a share, where the broker says it.
+    /// Returns the last price of a stock, if the broker reports it.
     async fn last_price(&self, _symbol: &str) -> Result<Option<Decimal>, BrokerError> {
         Ok(None)
     }
 
-    /// The id of the instrument that orders for a symbol go to, where a symbol may stand for several.
+    /// Returns the id of the instrument that orders for a symbol go to, at brokers where a symbol
+    /// is ambiguous.
     async fn instrument_id(&self, _symbol: &str) -> Result<Option<String>, BrokerError> {
         Ok(None)
     }
 
-    /// Today's deposits less withdrawals, as far as [`Funds::day_change`] includes them.
+    /// Returns today's deposits less withdrawals, as far as `AccountSnapshot::day_change` includes
+    /// them.
     async fn net_deposits_today(&self) -> Result<Decimal, BrokerError> {
         Ok(Decimal::ZERO)
     }
 
-    /// Whether its market is open, where the broker says it.
+    /// Returns whether the market is open, if the broker reports it.
     async fn market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         Ok(None)
     }
 
-    /// What the account holds, as far as the broker knows it already: that lags behind its trades.
+    /// Returns the account's positions. These may lag behind recent fills.
     async fn positions(&self) -> Result<Vec<Position>, BrokerError> {
         self.account_snapshot()
             .await
             .map(|account_snapshot| account_snapshot.positions)
     }
 
-    /// A page of the account's fills since a time, in ms since 1970. It may have earlier ones too.
+    /// Returns a page of the account's fills since `since_ms` (Unix time). The page may include
+    /// earlier fills.
     async fn fills(&self, _since_ms: u64, _page: Option<&str>) -> Result<FillPage, BrokerError> {
         Ok(FillPage::default())
     }
 
-    /// How long after its time a fill may first be listed.
+    /// Returns the maximum delay between a fill and its appearance in the broker's list.
     fn fill_delay_ms(&self) -> u64 {
         10 * 60_000
     }
 
-    /// What the account was charged since then, in ms since 1970, as far as the broker still tells it.
+    /// Returns the fees charged since the given Unix time in ms, as far back as the broker reports
+    /// them.
     async fn charges(&self, _since: u64) -> Result<Vec<Charge>, BrokerError> {
         Ok(vec![])
     }
 
-    /// Whether it charges days of trades, and not each trade.
+    /// Returns whether the broker charges fees per trading day rather than per trade.
     fn charges_by_day(&self) -> bool {
         false
     }
 
-    /// One request that changes nothing.
+    /// Makes one read-only request.
     async fn ping(&self) -> Result<(), BrokerError>;
 
-    /// The orders that are open, or those of the last day that are not.
+    /// Lists the open orders, or the orders closed within the last day.
     async fn list_orders(&self, is_open: bool) -> Result<Vec<ListedOrder>, BrokerError>;
 
-    /// Listens until the connection ends, and tells which order has changed, or that any may have; it misses some.
+    /// Streams order updates to `on_update` until the connection ends. Updates may be missed.
     async fn stream_updates(&self, on_update: &UpdateCallback<'_>) -> Result<(), BrokerError>;
 }
 
-/// Why a request has failed.
+/// Error from a broker request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BrokerError {
-    /// The broker's word: nothing was done, and nothing will be.
+    /// The broker definitely rejected the request; it has no effect.
     #[error("{0}")]
     Rejected(String),
-    /// The same, as the shares are promised to other orders. Those that have just ended may hold them a moment longer.
+    /// Rejected because the shares are reserved for other orders. An order that has just ended may
+    /// hold them a moment longer.
     #[error("{0}")]
     SharesReserved(String),
     #[error("the broker takes no more requests for {} s", .0.as_secs())]
     RateLimited(Duration),
     #[error("the broker refuses the key: {0}")]
     Unauthorized(String),
-    /// A person must do something first: what is said of it to users, and how whoever runs this program does it.
+    /// A person must act first. `problem` is shown to users; `remedy` tells the operator what to
+    /// do.
     #[error("{problem}: {remedy}")]
     ActionRequired { problem: String, remedy: String },
     #[error("the broker has another order with this id")]
     DuplicateClientId,
-    /// The broker knows no names, and has these orders.
+    /// The broker has no client ids, and each of these orders could be the one sent.
     #[error("the broker has several such orders")]
     Ambiguous(Vec<String>),
-    /// The request has not left.
+    /// The request was certainly not sent.
     #[error("{0}")]
     Unsent(String),
-    /// It may have been done.
+    /// The outcome is unknown: the request may have taken effect.
     #[error("{0}")]
     Indeterminate(String),
 }
 
 impl BrokerError {
-    /// Whether it ends once somebody has logged in, or has chosen an account.
+    /// Returns whether logging in or selecting an account would resolve the error.
     pub(crate) fn needs_login(&self) -> bool {
         matches!(self, Self::Unauthorized(_) | Self::ActionRequired { .. })
     }
 
-    /// The same for the account's user, who has no command line here.
+    /// Returns the message for the account's user, without instructions meant for the operator.
     pub(crate) fn user_message(&self) -> String {
         match self {
             Self::ActionRequired { problem, .. } => problem.clone(),
@@ -175,46 +186,46 @@ impl BrokerError {
     }
 }
 
-/// Why a code or a refresh token yields no access token.
+/// Error from exchanging an authorization code or refresh token for an access token.
 #[derive(Debug)]
 pub(crate) enum TokenError {
-    /// The broker takes what it was given no more, or never did.
+    /// The code or token is invalid or has expired.
     Rejected(String),
     Other(BrokerError),
 }
 
-/// What a program shows a broker to say which one it is.
+/// Key and secret that identify an API client to a broker.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     pub(crate) key: String,
     pub(crate) secret: String,
 }
 
-/// What an account holds.
+/// Balances and positions of an account.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AccountSnapshot {
-    /// The broker's number for it.
     pub(crate) account_number: String,
-    /// Whether it is about real money.
+    /// Whether the account trades real money.
     pub(crate) is_live: bool,
-    /// Whether the broker is an exchange with play money.
+    /// Whether the broker is the simulated exchange.
     pub(crate) is_simulated: bool,
-    /// In which the sums are, where the broker says it.
+    /// Currency of the balances, if the broker reports it.
     pub(crate) currency: Option<String>,
     pub(crate) cash: Decimal,
-    /// What new positions may cost, where the broker says it.
+    /// Amount available for new positions, if the broker reports it.
     pub(crate) buying_power: Option<Decimal>,
-    /// The price of a dollar in its currency, if that is another and the broker says it.
+    /// Price of one US dollar in the account's currency, if that differs and the broker reports it.
     pub(crate) usd_rate: Option<Decimal>,
     pub(crate) total_value: Decimal,
     pub(crate) day_change: Decimal,
-    /// Whether the broker does not say what was won today.
+    /// Whether the broker did not report today's profit or loss, in which case `day_change` is
+    /// meaningless.
     pub(crate) lacks_day_change: bool,
     pub(crate) positions: Vec<Position>,
 }
 
 impl AccountSnapshot {
-    /// Converts dollars into the account's currency, if the rate is known.
+    /// Converts US dollars into the account's currency. Returns `None` if the rate is unknown.
     pub(crate) fn convert_dollars(&self, dollars: Decimal) -> Option<Decimal> {
         match self.currency.as_deref() {
             None | Some(USD) => Some(dollars),
@@ -231,12 +242,13 @@ pub(crate) struct Position {
     pub(crate) value: Decimal,
     pub(crate) unrealized_pnl: Decimal,
     pub(crate) instrument: Instrument,
-    /// Whether the broker does not say what it is worth: then these are no numbers.
+    /// Whether the broker did not report a price, in which case price, value and P&L are
+    /// meaningless.
     pub(crate) lacks_price: bool,
 }
 
 impl Position {
-    /// The side of the order that closes it.
+    /// Returns the side of an order that closes this position.
     pub(crate) fn closing_side(&self) -> Side {
         match self.quantity > Decimal::ZERO {
             true => Side::Sell,
@@ -245,7 +257,7 @@ impl Position {
     }
 }
 
-/// The quantity that is held of the US stock with a symbol and, if the broker has ids, this id.
+/// Returns the quantity held of the US stock with this symbol and, if given, this instrument id.
 pub(crate) fn held_quantity(positions: &[Position], symbol: &str, id: Option<&str>) -> Decimal {
     let is_match = |position: &&Position| {
         let mut instrument = position.instrument.clone();
@@ -259,7 +271,7 @@ pub(crate) fn held_quantity(positions: &[Position], symbol: &str, id: Option<&st
         .sum()
 }
 
-/// The header by which an exchange with play money says that it is one.
+/// Response header by which the simulated exchange identifies itself.
 pub(crate) const SIMULATED_HEADER: &str = "tidings-play-money";
 
 impl From<TransportError> for BrokerError {
@@ -277,16 +289,17 @@ impl From<tungstenite::Error> for BrokerError {
     }
 }
 
-/// Larger numbers from a broker count as missing, so that no product of two overflows.
+/// Largest number accepted from a broker. Larger ones count as missing, so that no product of two
+/// overflows.
 const MAX_NUMBER: i64 = 10_000_000_000_000;
 
-/// A number, if there is one.
+/// Parses a decimal from a JSON number or string.
 fn parse_decimal(value: &Value) -> Option<Decimal> {
     let JsonDecimal(number) = JsonDecimal::try_from(value.clone()).ok()?;
     (number.abs() <= MAX_NUMBER.into()).then_some(number)
 }
 
-/// An id that is written as a text or as a number.
+/// Parses an id from a JSON string or number.
 fn parse_id(value: &Value) -> Option<String> {
     match value {
         Value::String(text) if !text.is_empty() => Some(text.clone()),
@@ -295,12 +308,12 @@ fn parse_id(value: &Value) -> Option<String> {
     }
 }
 
-/// A number, or 0 where there is none.
+/// Parses a decimal, defaulting to 0.
 fn decimal_or_zero(value: &Value) -> Decimal {
     parse_decimal(value).unwrap_or_default()
 }
 
-/// A price, unless there is none: some write 0 then.
+/// Parses a price. Some brokers write 0 for a missing price, which becomes `None`.
 fn parse_price(value: &Value) -> Option<Decimal> {
     parse_decimal(value).filter(|nonzero_price| !nonzero_price.is_zero())
 }

@@ -1,4 +1,5 @@
-//! Encryption of files with `token_key`: AES-256-GCM, stored as Base64 of the nonce and the ciphertext.
+//! Encryption of files with `token_key`: AES-256-GCM, stored as Base64 of the nonce and the
+//! ciphertext.
 
 use std::io;
 
@@ -12,7 +13,8 @@ use crate::settings::Secret;
 
 pub(crate) struct Cipher {
     key: LessSafeKey,
-    /// Earlier releases took the byte-order mark of a file for a part of the key.
+    /// Fallback key for files from earlier releases, which included a key file's byte-order mark in
+    /// the key.
     key_with_bom: LessSafeKey,
 }
 
@@ -29,7 +31,8 @@ impl Cipher {
         }
     }
 
-    /// Encrypts a value. Only the same `purpose` decrypts it, so no file can stand in for another.
+    /// Encrypts a value. `purpose` is authenticated, so that one file cannot be substituted for
+    /// another.
     pub(crate) fn encrypt(&self, purpose: &str, value: &impl Serialize) -> io::Result<Vec<u8>> {
         let mut bytes = serde_json::to_vec(value)?;
         let nonce = random::bytes::<NONCE_LEN>();
@@ -40,7 +43,7 @@ impl Cipher {
         Ok(STANDARD.encode([&nonce[..], &bytes].concat()).into_bytes())
     }
 
-    /// None if the key or the purpose is another, or the text is damaged.
+    /// Decrypts a value. Returns `None` if the key or purpose differs, or the data is corrupt.
     pub(crate) fn decrypt<T: DeserializeOwned>(&self, purpose: &str, text: &[u8]) -> Option<T> {
         let bytes = STANDARD.decode(text).ok()?;
         let (nonce, sealed) = bytes.split_at_checked(NONCE_LEN)?;

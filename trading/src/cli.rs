@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line interface of `tidings-trader`.
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
@@ -13,11 +13,11 @@ use crate::{
     settings::SettingsError,
 };
 
-/// Prints a line. Who has read enough, as `head`, closes the pipe; then nothing more needs to be said.
+/// Prints a line to standard output, ignoring errors such as a pipe closed by `head`.
 macro_rules! outln {
     ($($text:tt)*) => {{
         use std::io::Write as _;
-        // Names and reasons come from outside, and must not move the cursor or turn the text.
+        // Names and reasons are untrusted, so escape control and bidirectional characters.
         for line in format!($($text)*).split('\n') {
             let _ = writeln!(std::io::stdout(), "{}", tidings_line::escape(line));
         }
@@ -36,10 +36,10 @@ mod stress;
 mod trades;
 mod validate;
 
-/// Wrong usage or settings, as `sysexits.h` names it.
+/// Exit code for invalid usage or settings, from `sysexits.h`.
 const EX_USAGE: u8 = 64;
 
-/// Why a command has failed, and what it exits with.
+/// Exit code and message of a failed command.
 struct CliError(u8, String);
 
 impl From<String> for CliError {
@@ -63,98 +63,98 @@ impl From<ServeError> for CliError {
     }
 }
 
-/// Takes orders to brokers, and has an exchange to try that on.
+/// Sends orders to brokers, and includes a simulated exchange for testing.
 #[derive(Parser)]
 #[command(name = "tidings-trader", version, max_term_width = 100)]
 struct Cli {
-    /// End when the process that has started it ends
+    /// Exit when the parent process exits
     #[arg(long, global = true, hide = true)]
     with_parent: bool,
     #[command(subcommand)]
     command: Command,
 }
 
-/// Where the settings are.
+/// The `--config` option.
 #[derive(Args)]
 struct ConfigArg {
-    /// The settings: see docs/trading.md
+    /// Path of the settings file (see docs/trading.md)
     #[arg(long, value_name = "FILE", default_value = "/etc/tidings-trader.toml")]
     config: PathBuf,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Carry out orders
+    /// Run the trader: accept orders and send them to brokers
     Serve(ConfigArg),
-    /// Have the running executor read its settings anew: accounts, keys, notices
+    /// Make the running trader reload its settings: accounts, keys and notifications
     Reload(ConfigArg),
-    /// Ask brokers and gateway whether orders could be carried out
+    /// Check the settings and the connections to the brokers and the gateway
     Check(ConfigArg),
-    /// List, add, re-key, disconnect and remove accounts while the executor runs
+    /// List, add, re-key, disconnect and remove accounts while the trader runs
     #[command(subcommand)]
     Account(Box<account::AccountCommand>),
-    /// Log in at the broker of an account: at Schwab, or at Alpaca with OAuth
+    /// Log in to an account's broker (Schwab, or Alpaca with OAuth)
     Login {
-        /// The account
+        /// Account name
         account: String,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// Place orders, look at them, end them
+    /// Place, list, replace and cancel orders
     #[command(subcommand)]
     Order(Box<api_client::OrderCommand>),
-    /// Tell all that happened to an order, with the proof of each step
+    /// Show an order's event history, with the evidence for each step
     Why {
-        /// The order's id
+        /// Order id
         order: String,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// List trades with what they have won, also as a table for the tax office
+    /// List trades with realized profit and loss; --csv exports them for tax reporting
     Trades(trades::TradesArgs),
-    /// Try all kinds of orders at all brokers, and write a report
+    /// Place a trial order of each type at each broker, and write a report
     Validate(validate::ValidateArgs),
-    /// Ask a broker as often as it allows, and say what came of it
+    /// Load-test a broker at its rate limit, and report success rate and latency
     Stress(stress::StressArgs),
-    /// Kill an executor of its own in the middle of an order, on paper or at the exchange
+    /// Test crash recovery: kill a temporary trader mid-order, on a paper or simulated account
     Drill {
-        /// The account
+        /// Account name
         account: String,
-        /// What is bought and sold
+        /// Stock to buy and sell
         #[arg(long, default_value = "AAPL")]
         symbol: String,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// Say how far a user has come on the way to a first trade
+    /// Show which setup steps a user has completed on the way to a first trade
     Onboard {
-        /// The user, as the node knows them
+        /// User id, as known to the gateway
         user: String,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// Cancel all open orders of an account, and close all its positions at the market
+    /// Cancel all open orders of an account and close all its positions with market orders
     Flatten(flatten::FlattenArgs),
-    /// Send nothing new until `resume`; cancels are sent
+    /// Stop sending new orders until `resume`; cancels are still sent
     Halt {
-        /// Also cancel all open orders, those made elsewhere included
+        /// Also cancel all open orders, including those placed outside the trader
         #[arg(long)]
         cancel: bool,
-        /// Only this account; without it, all
+        /// Halt only this account (default: all accounts)
         #[arg(long, value_name = "NAME")]
         account: Option<String>,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// Send new orders again
+    /// Resume sending orders after a halt
     Resume {
-        /// Lift the halt of this account; without it, the halt of all
+        /// Lift the halt of this account (default: lift the halt of all accounts)
         #[arg(long, value_name = "NAME")]
         account: Option<String>,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// A broker to try things on: speaks the APIs of all three, moves prices, fills orders
+    /// Run a simulated exchange that serves all three brokers' APIs, moves prices and fills orders
     #[command(after_long_help = "\
 Any key and secret open an account of their own, with play money. Point a program there:
   APCA_API_BASE_URL=http://127.0.0.1:8090            the Go, Node and Python clients
@@ -162,27 +162,28 @@ Any key and secret open an account of their own, with play money. Point a progra
 
 docs/exchange.md has the other brokers, and how to set prices and to make things fail.")]
     Exchange {
-        /// Where it listens
+        /// Address to listen on
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8090")]
         listen: SocketAddr,
-        /// The same number gives the same prices
+        /// Random seed; the same seed gives the same prices
         #[arg(long, value_name = "NUMBER", default_value_t = 1)]
         seed: u64,
-        /// What each account begins with
+        /// Starting cash of each account
         #[arg(long, value_name = "DOLLARS", default_value = "100000")]
         cash: Decimal,
-        /// Requests that an account may make in a minute, 0 for no limit; without it, as many as at the broker
+        /// Requests allowed per account and minute, 0 for no limit (default: the real broker's
+        /// limit)
         #[arg(long, value_name = "REQUESTS")]
         rate: Option<u32>,
     },
 }
 
-/// Does what the arguments say.
+/// Parses the command line and runs the command.
 pub async fn run() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            // Where nobody reads, there is nobody to tell.
+            // Nothing can be done if printing fails.
             let _ = error.print();
             return if error.use_stderr() {
                 EX_USAGE.into()
@@ -192,14 +193,14 @@ pub async fn run() -> ExitCode {
         }
     };
     if cli.with_parent {
-        // It is a kindness to whoever cleans up.
+        // Best effort: this only avoids leaving a stray process.
         let _ = set_parent_process_death_signal(Some(Signal::TERM));
     }
     let result = match cli.command {
         Command::Serve(ConfigArg { config }) => {
             let work = serve::serve(&config, |address| {
                 print_listen_address("orders are taken", address);
-                // Without systemd, nobody waits for it.
+                // Errors are ignored: the trader may not be running under systemd.
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             });
             Box::pin(run_until_signal(async { Ok(work.await?) })).await
@@ -260,7 +261,7 @@ fn print_listen_address(what: &str, address: SocketAddr) {
     println!("{what} at http://{address}");
 }
 
-/// Works until SIGTERM or Ctrl-C.
+/// Runs `work` until it finishes, or until SIGTERM or Ctrl-C.
 async fn run_until_signal(
     work: impl Future<Output = Result<(), CliError>>,
 ) -> Result<(), CliError> {

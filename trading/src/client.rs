@@ -23,26 +23,27 @@ use tokio_tungstenite::{
     },
 };
 
-/// How long an answer may take.
+/// Time limit for a whole request, including the response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Far above any answer.
+/// Maximum response size, far above any legitimate one.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
-/// Each account has a WebSocket, and the default is 128 KiB.
+/// WebSocket read buffer size. The default of 128 KiB is too large with one socket per account.
 const SOCKET_READ_BUFFER: usize = 4 << 10;
 
-/// There is no answer. What was asked for may have been done.
+/// Error for a request that got no response. Unless `is_unsent` is set, the request may have taken
+/// effect.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct TransportError {
     message: String,
-    /// Whether the request has not left.
+    /// Whether the request certainly was not sent.
     pub(crate) is_unsent: bool,
 }
 
-/// A stream of messages.
+/// Client WebSocket connection.
 pub(crate) type WebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// An answer, read to its end.
+/// HTTP response with its complete body.
 pub(crate) struct ClientResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
@@ -63,19 +64,20 @@ impl ClientResponse {
         }
     }
 
-    /// Its JSON; null, if it has none.
+    /// Parses the body as JSON, or returns `Null`.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 }
 
-/// Keeps its connections open. Each request is sent once.
+/// HTTP client with connection pooling. Never retries a request.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpClient(legacy::Client<HttpsConnector<Dialer>, Full<Bytes>>);
 
 impl HttpClient {
     pub(crate) fn new() -> Self {
-        // Less than an answer may take: then it is certain that nothing has left.
+        // Shorter than the request timeout, so that a connect timeout is known to have sent
+        // nothing.
         let dialer = Dialer::new(REQUEST_TIMEOUT / 2);
         let connector = HttpsConnectorBuilder::new()
             .with_webpki_roots()
@@ -86,7 +88,7 @@ impl HttpClient {
         Self(builder.retry_canceled_requests(false).build(connector))
     }
 
-    /// Asks, and reads the answer.
+    /// Sends a request and reads the whole response.
     pub(crate) async fn execute(
         &self,
         request: Request<Full<Bytes>>,
@@ -107,7 +109,7 @@ impl HttpClient {
             .map_err(|_| timed_out())?
     }
 
-    /// Sends JSON, or nothing, with these headers; reads the answer.
+    /// Sends a request with an optional JSON body, and reads the whole response.
     pub(crate) async fn send(
         &self,
         method: Method,
@@ -119,7 +121,7 @@ impl HttpClient {
             .await
     }
 
-    /// Posts a form with these headers, and reads the response.
+    /// Posts a URL-encoded form, and reads the whole response.
     pub(crate) async fn post_form(
         &self,
         url: &str,
@@ -140,7 +142,7 @@ impl HttpClient {
         .await
     }
 
-    /// Sends a GET without a limit of time or size. The caller reads the body.
+    /// Sends a GET without a time or size limit. The caller reads the body.
     pub(crate) async fn download(
         &self,
         url: &str,
@@ -150,7 +152,7 @@ impl HttpClient {
             .await
     }
 
-    /// Opens a WebSocket, where an address may begin with ws or http.
+    /// Opens a WebSocket. The URL may use a `ws` or `http` scheme.
     pub(crate) async fn connect_websocket(
         &self,
         url: &str,
@@ -180,7 +182,7 @@ impl HttpClient {
         Ok(WebSocketStream::from_raw_socket(io, Role::Client, Some(config)).await)
     }
 
-    /// Asks, and reads the answer's head.
+    /// Sends a request and reads the response head.
     async fn start_request(
         &self,
         request: Request<Full<Bytes>>,
@@ -227,13 +229,13 @@ fn build_request(
     })
 }
 
-/// Whether a connection ended before any of the request was written to it.
+/// Returns whether the connection closed before any of the request was written.
 fn is_canceled(error: &legacy::Error) -> bool {
     let cause = error.source().and_then(|cause| cause.downcast_ref());
     cause.is_some_and(hyper::Error::is_canceled)
 }
 
-/// An error with what led to it: the first alone says little.
+/// Converts an error, including its chain of sources, since the outermost message says little.
 fn transport_error(error: &(dyn Error + 'static)) -> TransportError {
     let mut text = error.to_string();
     let mut cause = error.source();

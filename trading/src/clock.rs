@@ -1,6 +1,6 @@
-//! Difference between a broker's clock and ours, by the `Date` of its answers: virtual machines and
-//! those that have slept are late, by seconds or more, and the broker's times are compared with
-//! ours.
+//! Estimates the skew between a broker's clock and ours from the `Date` header of its responses.
+//! Virtual machines and suspended hosts can be seconds or more behind, and broker timestamps are
+//! compared with local ones.
 
 use std::sync::Mutex;
 
@@ -9,19 +9,20 @@ use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
 use crate::{locks::lock, timestamp::now_ms};
 
-/// It has whole seconds, in ms.
+/// Resolution of the `Date` header.
 const SECOND_MS: i64 = 1_000;
 
-/// What the answers of one broker have shown of its clock.
+/// Estimate of one broker's clock.
 #[derive(Debug, Default)]
 pub(crate) struct BrokerClock(Mutex<Option<SkewBounds>>);
 
-/// The broker's clock is at least and at most so far ahead of ours, in ms.
+/// Lower and upper bound on how far the broker's clock is ahead of ours, in ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct SkewBounds(i64, i64);
 
 impl BrokerClock {
-    /// Takes in an answer that was just read; its request left then, in ms since 1970.
+    /// Updates the estimate from a response that has just arrived. `sent_at` is the request's send
+    /// time in Unix ms.
     pub(crate) fn observe(&self, headers: &HeaderMap, sent_at: u64) {
         if let Some(date) = date_header_ms(headers) {
             let observed = SkewBounds::from_date(date, sent_at as i64, now_ms() as i64);
@@ -30,30 +31,31 @@ impl BrokerClock {
         }
     }
 
-    /// A time of ours in ms since 1970, as the broker's clock has it.
+    /// Converts a local Unix time in ms to the broker's clock.
     pub(crate) fn to_broker_time(&self, local_ms: u64) -> u64 {
         let known = lock(&self.0);
         local_ms.saturating_add_signed(known.map_or(0, SkewBounds::estimate))
     }
 
-    /// Whether ours is known to be wrong.
+    /// Returns whether the two clocks are known to differ.
     pub(crate) fn is_skewed(&self) -> bool {
         self.to_broker_time(1 << 40) != 1 << 40
     }
 
-    /// Now, as the broker's clock has it, in ms since 1970.
+    /// Returns the current Unix time in ms by the broker's clock.
     pub(crate) fn now(&self) -> u64 {
         self.to_broker_time(now_ms())
     }
 }
 
 impl SkewBounds {
-    /// What a date shows that was written between two times of ours.
+    /// Derives bounds from a `Date` that was generated between two local times.
     fn from_date(date: i64, sent_at: i64, received_at: i64) -> Self {
         Self(date - received_at, date + SECOND_MS - sent_at)
     }
 
-    /// What both show. If they contradict each other, a clock was set: the new one counts.
+    /// Intersects two sets of bounds. If they are disjoint, a clock was reset and the new bounds
+    /// win.
     fn intersect(self, new: Self) -> Self {
         match Self(self.0.max(new.0), self.1.min(new.1)) {
             both if both.0 <= both.1 => both,
@@ -61,7 +63,7 @@ impl SkewBounds {
         }
     }
 
-    /// Nothing, if our clock may be right.
+    /// Returns 0 if the bounds allow it, otherwise their midpoint.
     fn estimate(self) -> i64 {
         match (self.0..=self.1).contains(&0) {
             true => 0,
@@ -70,12 +72,12 @@ impl SkewBounds {
     }
 }
 
-/// When an answer was written, by the clock of whoever wrote it, in ms since 1970.
+/// Returns a response's `Date` header in Unix ms.
 pub(crate) fn date_header_ms(headers: &HeaderMap) -> Option<i64> {
     parse_http_date(headers.get(DATE)?.to_str().ok()?)
 }
 
-/// `Mon, 21 Dec 2026 10:28:39 GMT`, in ms since 1970.
+/// Parses a date such as `Mon, 21 Dec 2026 10:28:39 GMT` into Unix ms.
 fn parse_http_date(date: &str) -> Option<i64> {
     let at = OffsetDateTime::parse(date, &Rfc2822).ok()?;
     at.unix_timestamp().checked_mul(SECOND_MS)

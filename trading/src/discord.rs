@@ -1,4 +1,4 @@
-//! Notices for a channel of Discord. Nothing waits for them.
+//! Best-effort notifications to a Discord webhook. Nothing blocks on them.
 
 use std::{
     collections::VecDeque,
@@ -21,35 +21,36 @@ mod response;
 
 use response::PostOutcome;
 
-/// What may wait; the oldest goes first.
+/// Capacity of the queue. The oldest message is dropped first.
 const MAX_QUEUED_MESSAGES: usize = 100;
-/// From one notice to the next: five in two seconds are taken.
+/// Minimum interval between messages. Discord allows five in two seconds.
 const SEND_INTERVAL: Duration = Duration::from_millis(500);
-/// From a failure to the next try.
+/// Delay before retrying a failed post.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// A text may be so long.
+/// Length to which messages are truncated.
 const MAX_MESSAGE_CHARS: usize = 1_900;
 
 #[derive(Default)]
 struct WebhookState {
-    /// Whoever knows it can write there.
+    /// Webhook URL. It is secret, since it alone grants write access.
     url: Option<Secret>,
-    /// Whether the webhook was deleted. It is never asked again: Discord shuts out whoever goes on.
+    /// Whether the webhook was deleted. It is then never called again, because Discord blocks
+    /// clients that keep trying.
     is_deleted: bool,
     queue: VecDeque<String>,
     sent: u64,
     dropped: u64,
-    /// Why the last one was not taken.
+    /// Error from the last post, if it failed.
     last_error: Option<String>,
 }
 
 pub(crate) struct DiscordWebhook {
     client: HttpClient,
     state: Mutex<WebhookState>,
-    /// Remembers which webhook was deleted.
+    /// File that stores the fingerprint of a deleted webhook.
     deleted_marker_path: PathBuf,
     enqueued: Notify,
-    /// There is another webhook: what the old one wanted does not count.
+    /// Signalled when the URL changes, which cancels the old webhook's backoff.
     url_changed: Notify,
 }
 
@@ -66,7 +67,7 @@ impl DiscordWebhook {
         discord
     }
 
-    /// Writes there from now on; says whether that is another place.
+    /// Sets the webhook URL. Returns whether it changed.
     pub(crate) fn set_url(&self, url: Option<Secret>) -> bool {
         let text = |url: &Option<Secret>| url.as_ref().map(|url| url.expose().to_owned());
         let mut state = self.state();
@@ -84,7 +85,7 @@ impl DiscordWebhook {
         has_changed
     }
 
-    /// Has something written, sooner or later.
+    /// Queues a message.
     pub(crate) fn enqueue(&self, text: &str) {
         let mut state = self.state();
         if state.url.is_none() {
@@ -106,7 +107,7 @@ impl DiscordWebhook {
         self.enqueued.notify_one();
     }
 
-    /// Whether it works, as far as that was seen.
+    /// Returns the delivery counters and last error for the health report.
     pub(crate) fn status_json(&self) -> Value {
         let state = self.state();
         json!({
@@ -118,7 +119,7 @@ impl DiscordWebhook {
         })
     }
 
-    /// Writes what waits, for ever.
+    /// Posts queued messages. Never returns.
     pub(crate) async fn run(&self) {
         loop {
             let next = {
@@ -136,7 +137,7 @@ impl DiscordWebhook {
         }
     }
 
-    /// Takes in what became of a notice; says how long nothing is to be written.
+    /// Records the outcome of a post. Returns the delay before the next one.
     fn record_outcome(&self, url: &Secret, text: String, outcome: PostOutcome) -> Duration {
         let mut state = self.state();
         let is_current_url = state.url.as_ref().map(Secret::expose) == Some(url.expose());
@@ -167,7 +168,7 @@ impl DiscordWebhook {
                 requeue_front(&mut state, text);
                 delay.max(SEND_INTERVAL)
             }
-            // There is another place meanwhile.
+            // The URL changed meanwhile, so retry with the new webhook.
             PostOutcome::WebhookDeleted => {
                 requeue_front(&mut state, text);
                 SEND_INTERVAL
@@ -176,12 +177,12 @@ impl DiscordWebhook {
     }
 
     async fn post(&self, url: &Secret, text: &str) -> PostOutcome {
-        // Nobody is called by a name in it.
+        // Disable mentions.
         let body = json!({"content": text, "allowed_mentions": {"parse": []}});
         let request = Request::post(url.expose())
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(body.to_string())));
-        // An error may quote the address.
+        // Discard the error, which may quote the secret URL.
         let Ok(request) = request else {
             return PostOutcome::RetryAfter("discord_url is no address".into(), RETRY_DELAY);
         };
@@ -203,14 +204,14 @@ fn requeue_front(state: &mut WebhookState, text: String) {
     }
 }
 
-/// Tells a webhook from others without naming it.
+/// Returns a hash that identifies a webhook without revealing its URL.
 fn url_fingerprint(url: &Secret) -> String {
     let digest = Sha256::digest(url.expose());
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Order ids and brokers' messages come from outside. They must not format a notice, hide a part of it
-/// or become a link. Discord takes any punctuation after a backslash literally.
+/// Escapes untrusted text, such as order ids and broker messages, so that it cannot add formatting,
+/// spoilers or links. Discord treats any punctuation after a backslash literally.
 fn escape_markdown(text: &str) -> String {
     let line = tidings_line::escape(text).replace("://", ":\u{200b}//");
     let mut escaped = String::with_capacity(line.len());
@@ -258,7 +259,7 @@ mod tests {
         first.enqueue("three");
         assert!(first.state().queue.is_empty());
         assert_eq!(first.status_json()["dropped"], 3);
-        // A restart does not change that.
+        // The deletion is remembered across a restart.
         let again = discord(dir.path(), old);
         again.enqueue("four");
         assert!(again.state().queue.is_empty());

@@ -1,19 +1,19 @@
-//! An exchange with play money, behind the API of a broker.
+//! A simulated exchange for paper trading, served through the APIs of three brokers.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `order` | PURE: an order, as every broker knows it |
-//! | `listing` | PURE: the kinds of instruments |
-//! | `market` | PURE: prices that move by chance |
-//! | `account` | PURE: one account, its orders, and what becomes of them |
-//! | `faults` | PURE: what is to go wrong |
-//! | `hours` | PURE: when it is open |
-//! | `fees` | PURE: what trades cost, and when that is charged |
-//! | `floor` | all accounts and prices, and the time that moves them |
-//! | `control` | prices and failures on demand |
-//! | `outside` | orders in the broker's app, and transfers |
-//! | `consent` | the page at which users log in |
-//! | `socket` | requests that become WebSockets |
+//! | `order` | PURE: broker-independent orders and quotes |
+//! | `instrument` | PURE: kinds of instruments |
+//! | `market` | PURE: random-walk prices |
+//! | `account` | PURE: an account's cash, positions and order matching |
+//! | `faults` | PURE: fault injection |
+//! | `hours` | PURE: market hours |
+//! | `fees` | PURE: trading fees, and when they are charged |
+//! | `venue` | all accounts and prices, and the tick that advances them |
+//! | `control` | control API for setting prices and injecting faults |
+//! | `external` | orders placed in the broker's own app, and transfers |
+//! | `consent` | the OAuth consent page |
+//! | `socket` | WebSocket upgrades |
 //! | `alpaca` | Alpaca's trading API |
 //! | `schwab` | Schwab's trader API |
 //! | `ibkr` | Interactive Brokers' Web API |
@@ -54,18 +54,18 @@ mod venue;
 use faults::{Fault, FaultKind};
 use venue::Venue;
 
-/// How an exchange is to be.
+/// Configuration of the simulated exchange.
 #[derive(Clone, Debug)]
 pub(crate) struct ExchangeConfig {
-    /// The same number gives the same prices.
+    /// RNG seed. Equal seeds give equal prices.
     pub(crate) seed: u64,
-    /// What each account begins with.
+    /// Initial cash of each account.
     pub(crate) cash: Decimal,
-    /// Requests that an account may make in a minute, 0 for no limit; as the broker has it, if nothing is said.
+    /// Rate limit per account; 0 disables it. `None` uses each broker's real limit.
     pub(crate) requests_per_minute: Option<u32>,
 }
 
-/// Opens an exchange; gives its address to `announce`, and ends only if it cannot listen.
+/// Runs the exchange, and passes the bound address to `announce`. Returns only if it cannot listen.
 pub(crate) async fn serve(
     listen: SocketAddr,
     config: ExchangeConfig,
@@ -80,13 +80,13 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// A time, as queries have it. A plus that was not encoded has become a space.
+/// Parses a timestamp from a query string, where an unencoded `+` has become a space.
 fn query_time(text: &str) -> Result<SystemTime, String> {
     let query_time = timestamp::parse_rfc3339(&text.replace(' ', "+")).map(SystemTime::from);
     query_time.ok_or_else(|| format!("invalid time: {text}"))
 }
 
-/// Does what is asked for, or what is to go wrong with it; none, if the answer is to be lost.
+/// Runs `action`, subject to an injected fault. Returns `None` if the response is to be lost.
 async fn run_with_fault(
     fault: Option<Fault>,
     action: impl FnOnce() -> HttpResponse,
@@ -129,7 +129,7 @@ async fn handle_request(
         Ok(parsed) => parsed,
         Err(too_large) => return Ok(too_large),
     };
-    // What was asked for is done even if the caller leaves meanwhile.
+    // Spawn, so that the request is executed even if the caller disconnects.
     let work = tokio::spawn(async move {
         let mut path = parsed.path.trim_start_matches('/').splitn(3, '/');
         match (path.next(), path.next()) {

@@ -1,4 +1,4 @@
-//! PURE: fees that brokers charge, and the trades that they are for.
+//! PURE: broker fees, and their allocation to trades.
 
 use std::collections::HashMap;
 
@@ -7,19 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::ledger::{Ledger, Trade};
 
-/// What a broker tells of a trade has happened before the trade was heard of, but for so long: clocks differ. In ms.
+/// Maximum time by which an execution may appear later than the trade that contains it, due to
+/// clock skew.
 const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
-/// What is charged for a day is there so long after its trades, in ms: Alpaca books it in the evening or on the next day.
+/// Time after a trade by which its day's fees have been booked. Alpaca books them in the evening or
+/// the next day.
 const DAILY_FEE_DELAY_MS: u64 = 2 * 24 * 3_600_000;
 
-/// Something that a broker charges, as it tells it.
+/// A fee as reported by a broker.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Charge {
-    /// The broker's name for it: what is said later under the same name counts.
+    /// The broker's id. A later charge with the same id supersedes this one.
     pub(crate) id: String,
-    /// When the shares were traded, or noon of the day that it is for, in ms since 1970.
+    /// Time of the execution, or noon of the day charged, in Unix ms.
     pub(crate) at: u64,
-    /// What the account has paid; below 0, if it was paid. None, while the broker does not say it.
+    /// Amount paid by the account; negative for a rebate. `None` until the broker reports it.
     pub(crate) fee: Option<Decimal>,
     #[serde(rename = "for")]
     pub(crate) reason: ChargeKind,
@@ -28,45 +30,45 @@ pub(crate) struct Charge {
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ChargeKind {
-    /// Shares of one order that changed hands at once.
+    /// Fee for one execution of an order.
     #[serde(rename = "shares")]
     Execution {
-        /// The broker's name for the order.
+        /// The broker's order id.
         order: Option<String>,
-        /// The name that its maker has given it.
+        /// The order's client id.
         #[serde(rename = "name")]
         client_id: Option<String>,
         quantity: Decimal,
     },
-    /// No trade by itself, but a day of trades, say.
+    /// Fee that is not tied to one trade, such as a day's regulatory fees.
     Account {
-        /// As the broker calls it.
+        /// The broker's name for the fee type.
         kind: String,
         symbol: Option<String>,
     },
 }
 
-/// What is known of the fees of an account.
+/// All fees recorded for an account.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownFees {
     pub(crate) charges: Vec<Charge>,
-    /// When the broker was asked last, if it charges days and not trades.
+    /// Time of the last fee poll, if the broker charges per day rather than per trade.
     pub(crate) daily_fees_polled_at: Option<u64>,
 }
 
-/// What a trade has cost beside its price.
+/// Fee attributed to a trade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fee {
-    /// Nobody knows it, or not yet.
+    /// The broker has not reported the fee.
     #[default]
     Unknown,
     Reported(Decimal),
-    /// It is in what was charged for the day.
+    /// The fee is part of the day's charge.
     InDailyCharge,
 }
 
 impl Fee {
-    /// What is to be counted for the trade itself.
+    /// Returns the amount to count against the trade itself, if known.
     pub(crate) fn trade_amount(self) -> Option<Decimal> {
         match self {
             Self::Unknown => None,
@@ -76,7 +78,7 @@ impl Fee {
     }
 }
 
-/// A part of an order that was traded at once.
+/// Quantity and fee of one execution.
 struct ExecutionFee<'a> {
     at: u64,
     id: &'a str,
@@ -84,10 +86,11 @@ struct ExecutionFee<'a> {
     fee: Option<Decimal>,
 }
 
-/// Gives each trade its fee.
+/// Assigns a fee to each trade.
 ///
-/// Brokers tell parts of an order, and trades may be several of these, or a piece of one: both lie one behind the other
-/// from 0 to what is filled. A fee that is for several trades is divided by their shares.
+/// Brokers report fees per execution, and a trade may span several executions or part of one. Both
+/// are laid out along the order's cumulative quantity, and an execution's fee is prorated over the
+/// trades that overlap it.
 pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
     if let Some(polled_at) = known.daily_fees_polled_at {
         for trade in &mut ledger.trades {
@@ -98,7 +101,7 @@ pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
         }
         return;
     }
-    // By whether an order was made elsewhere, and its name in the ledger.
+    // Keyed by whether the order is external, and its id in the ledger.
     let mut parts: HashMap<(bool, &str), Vec<ExecutionFee<'_>>> = HashMap::new();
     for charge in &known.charges {
         let ChargeKind::Execution {
@@ -117,12 +120,12 @@ pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
         };
         let broker_id = order.as_deref();
         let known = broker_id.and_then(|order| ledger.order_ids_by_broker_id.get(order));
-        // An order in the place of another has its name, a slash and a number.
+        // A replacement's client id is the order id, a slash and a number.
         let name = client_id.as_deref().and_then(|name| name.split('/').next());
         if let Some(order_id) = known.map(String::as_str).or(name) {
             parts.entry((false, order_id)).or_default().push(part());
         }
-        // Other programs give names, too.
+        // External orders may have client ids too, so also index by broker id.
         if let Some(broker_id) = broker_id.filter(|_| known.is_none()) {
             parts.entry((true, broker_id)).or_default().push(part());
         }
@@ -137,7 +140,7 @@ pub(crate) fn assign_fees(ledger: &mut Ledger, known: &KnownFees) {
     }
 }
 
-/// The fee of a trade; none, if the broker has not told it for all of its shares.
+/// Returns a trade's fee, or `None` unless it is known for all its shares.
 fn fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decimal> {
     let (begin, end) = (trade.filled - trade.quantity, trade.filled);
     let (mut from, mut covered, mut sum) = (Decimal::ZERO, Decimal::ZERO, Decimal::ZERO);
@@ -145,7 +148,7 @@ fn fee(trade: &Trade, parts: &[ExecutionFee<'_>]) -> Option<Decimal> {
         let to = from + part.quantity;
         let common = to.min(end) - from.max(begin);
         if common > Decimal::ZERO {
-            // What was traded later belongs to a later trade: an earlier part was never told.
+            // An execution later than the trade means that an earlier one was never reported.
             let fee = part
                 .fee
                 .filter(|_| part.at <= trade.at + MAX_CLOCK_SKEW_MS)?;
@@ -213,7 +216,7 @@ mod tests {
 
     #[test]
     fn execution_fees_are_allocated_to_trades() {
-        // The second trade is two parts, of which one was filled after the order was replaced.
+        // The second trade spans two executions, one of them after the order was replaced.
         let trades = || vec![trade(10, "one", 3, 3), trade(30, "one", 5, 8)];
         let mut parts = vec![
             part(29, "18", 4, Some(20)),
@@ -221,10 +224,10 @@ mod tests {
             part(20, "17", 1, Some(0)),
         ];
         assert_eq!(cents(trades(), parts.clone()), known([100, 20]));
-        // One part for both: each share has cost the same.
+        // One execution covers both trades, so its fee is prorated.
         let whole = vec![part(9, "17", 8, Some(80))];
         assert_eq!(cents(trades(), whole), known([30, 50]));
-        // It is not said yet for one share.
+        // The fee of one share is not reported yet.
         parts[2].fee = None;
         assert_eq!(cents(trades(), parts.clone()), [known([100])[0], None]);
         parts.remove(2);
@@ -246,7 +249,8 @@ mod tests {
             unreachable!("it is a part");
         };
         *client_id = Some("two/3".into());
-        // Of an order that was made elsewhere, the broker's own name is known; it had filled one before anybody looked.
+        // External orders are matched by broker id. Order 99 had filled one share before it was
+        // first seen.
         let mut trades = vec![
             trade(5, "two", 2, 2),
             trade(5, "99", 1, 2),

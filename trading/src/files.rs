@@ -1,4 +1,4 @@
-//! Small files that are written whole: after a crash each has its new content, or the old one.
+//! Crash-safe helpers for small files: atomic replacement and append-only JSON lines.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// What a file has; none, if it is not there.
+/// Reads a file. Returns `None` if it does not exist.
 pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -17,7 +17,7 @@ pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Has a file on the disk with this content. Nobody else can read it.
+/// Atomically and durably replaces a file. Only the owner can read it.
 pub(crate) fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut options = OpenOptions::new();
@@ -29,13 +29,13 @@ pub(crate) fn write_atomic(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_dir(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// Has the names in a folder on the disk: a file is there once its name is.
+/// Fsyncs a directory, which makes the creation, renaming or removal of its files durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Appends a line of JSON for each value, and waits for the disk. A line that a crash has cut short
-/// stays alone.
+/// Appends one line of JSON per value, and fsyncs. Each line starts with a newline, so a line torn
+/// by a crash does not corrupt the next.
 pub(crate) fn append_lines<T: Serialize>(
     path: &Path,
     values: impl IntoIterator<Item = T>,
@@ -52,7 +52,7 @@ pub(crate) fn append_lines<T: Serialize>(
     let mut file = options.create(true).append(true).mode(0o600).open(path)?;
     let length = file.metadata()?.len();
     let written = file.write_all(&lines).and_then(|()| file.sync_all());
-    // The caller will append them again.
+    // Roll back, since the caller will append the values again.
     written.inspect_err(|_| drop(file.set_len(length)))?;
     match length {
         0 => sync_dir(path.parent().unwrap_or(Path::new("."))),
@@ -60,7 +60,7 @@ pub(crate) fn append_lines<T: Serialize>(
     }
 }
 
-/// Visits the values that [`append_lines`] has written.
+/// Visits the values written by [`append_lines`], skipping torn lines.
 pub(crate) fn read_lines<T: DeserializeOwned>(
     path: &Path,
     mut visit: impl FnMut(T),
@@ -77,7 +77,7 @@ pub(crate) fn read_lines<T: DeserializeOwned>(
     Ok(())
 }
 
-/// Removes a file, if it is there, and waits for the disk.
+/// Durably removes a file, if it exists.
 pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

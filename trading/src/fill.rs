@@ -1,21 +1,21 @@
-//! PURE: fills, as a broker's own record of executions lists them.
+//! PURE: fills, as listed in a broker's record of executions.
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
 use crate::{instrument::Instrument, order_types::Side};
 
-/// One execution of an order, whoever has placed it.
+/// One execution of an own or external order.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Fill {
-    /// The broker's id of the execution.
+    /// The broker's execution id.
     pub(crate) id: String,
-    /// The broker's id of the order. Empty if the broker omits it, but never in the log.
+    /// The broker's order id. Empty if the broker omits it, but always set in the log.
     pub(crate) order: String,
-    /// The client's id of the order, where the broker repeats it.
+    /// The order's client id, if the broker reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) client_id: Option<String>,
-    /// The broker's time, in ms since 1970.
+    /// Execution time by the broker's clock, in Unix ms.
     pub(crate) at: u64,
     pub(crate) symbol: String,
     pub(crate) instrument: Instrument,
@@ -28,7 +28,7 @@ pub(crate) struct Fill {
 #[derive(Debug, Default)]
 pub(crate) struct FillPage {
     pub(crate) fills: Vec<Fill>,
-    /// The token of the next page, unless this is the last.
+    /// Token of the next page, or `None` on the last page.
     pub(crate) next: Option<String>,
 }
 

@@ -1,4 +1,5 @@
-//! The hook for orders from users' own clients, which the node calls as `docs/hooks.md` has it.
+//! Webhook through which the gateway forwards order events from users' clients (see
+//! `docs/hooks.md`).
 
 use hmac::{Hmac, KeyInit, Mac};
 use hyper::StatusCode;
@@ -14,7 +15,7 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// A request that was signed longer ago is somebody's copy, in s.
+/// Maximum age of a signature. Older requests are rejected as replays.
 const MAX_SIGNATURE_AGE_SECS: u64 = 300;
 
 #[derive(Deserialize)]
@@ -31,7 +32,7 @@ struct HookEvent {
     args: Vec<Value>,
 }
 
-/// The argument of `order:cancel`.
+/// Argument of `order:cancel`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CancelArgs {
@@ -40,7 +41,8 @@ struct CancelArgs {
 }
 
 impl Api {
-    /// Does what clients ask for; each hears what came of it.
+    /// Verifies the signature, handles each event, and returns an acknowledgement or refusal for
+    /// each.
     pub(crate) async fn handle_hook(&self, request: &HttpRequest) -> ApiResult {
         let secret = self
             .hook_secret
@@ -129,7 +131,7 @@ impl Api {
         }
     }
 
-    /// The accounts of whoever asks, or the one that is named.
+    /// Returns the workers of the event's user, optionally only the named account's.
     fn user_workers(
         &self,
         event: &HookEvent,
@@ -142,7 +144,7 @@ impl Api {
         })
     }
 
-    /// An order of whoever asks.
+    /// Finds an order among the accounts of the event's user.
     fn user_order(&self, event: &HookEvent, id: &str) -> Result<(&AccountWorker, Order), ApiError> {
         let mut workers = self.workers.iter();
         let found = workers.find_map(|worker| {
@@ -153,12 +155,12 @@ impl Api {
     }
 }
 
-/// Takes a field out of what is wanted.
+/// Removes and returns a field of a JSON object.
 fn take_field(argument: &mut Value, name: &str) -> Option<Value> {
     argument.as_object_mut()?.remove(name)
 }
 
-/// Whether somebody who knows the secret has signed this body, a moment ago.
+/// Returns whether `signature` is a valid, recent HMAC of `body`.
 fn verify_signature(secret: &str, signature: &str, body: &[u8], now: u64) -> bool {
     let part = |name: &str| {
         signature

@@ -1,21 +1,21 @@
-//! PURE: market hours, as brokers say them, and as people are told.
+//! PURE: market hours and New York time.
 
 use time::{Date, Duration, Month, OffsetDateTime, Time, UtcOffset, Weekday};
 
-/// What a broker says of its market.
+/// Whether the market is open, and when that changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MarketHours {
-    /// Until then, if that is known.
+    /// Open until this time, if known.
     Open(Option<OffsetDateTime>),
-    /// Until it opens then.
+    /// Closed until this time.
     Closed(OffsetDateTime),
 }
 
-/// A session of the market.
+/// Opening and closing time of a trading session.
 pub(crate) type TradingSession = (OffsetDateTime, OffsetDateTime);
 
 impl MarketHours {
-    /// What follows from the sessions of some days, if one of them is still to end.
+    /// Derives the market's state from its sessions. Returns `None` if all have ended.
     pub(crate) fn from_sessions(
         mut sessions: Vec<TradingSession>,
         now: OffsetDateTime,
@@ -28,7 +28,7 @@ impl MarketHours {
         })
     }
 
-    /// Until when it holds, if that is known.
+    /// Returns the time of the next open or close, if known.
     pub(crate) fn valid_until(self) -> Option<OffsetDateTime> {
         match self {
             Self::Open(closes) => closes,
@@ -36,7 +36,7 @@ impl MarketHours {
         }
     }
 
-    /// For what an order waits, if the market is closed.
+    /// Returns a message about the next open, if the market is closed.
     pub(crate) fn wait_reason(self, now: OffsetDateTime) -> Option<String> {
         let Self::Closed(opens) = self else {
             return None;
@@ -57,14 +57,14 @@ impl MarketHours {
     }
 }
 
-/// The same time by the clocks of New York.
+/// Converts a time to New York's UTC offset.
 pub(crate) fn to_new_york(at: OffsetDateTime) -> OffsetDateTime {
     let hours = if is_daylight_saving(at) { -4 } else { -5 };
     let offset = UtcOffset::from_hms(hours, 0, 0);
     at.to_offset(offset.unwrap_or(UtcOffset::UTC))
 }
 
-/// A time by the clocks of New York.
+/// Converts a New York date and time to UTC.
 pub(crate) fn from_new_york(date: Date, time: Time) -> OffsetDateTime {
     let winter = date.with_time(time).assume_utc() + Duration::hours(5);
     match is_daylight_saving(winter) {
@@ -73,7 +73,8 @@ pub(crate) fn from_new_york(date: Date, time: Time) -> OffsetDateTime {
     }
 }
 
-/// From the second Sunday in March, 2:00, to the first in November, 2:00 (Energy Policy Act of 2005).
+/// Returns whether US daylight saving time applies: from 2:00 on the second Sunday in March to 2:00
+/// on the first Sunday in November (Energy Policy Act of 2005).
 fn is_daylight_saving(at: OffsetDateTime) -> bool {
     let change = |month, sunday: i64, hour| {
         let first = Date::from_calendar_date(at.year(), month, 1).ok()?;
@@ -122,7 +123,7 @@ mod tests {
         let wait_reason = |now| opens.wait_reason(at(now)).unwrap_or_default();
         let text = "waits for the open at 9:30 New York";
         assert_eq!(wait_reason("2026-12-28T13:00:00Z"), text);
-        // On a Thursday, after half a day.
+        // Thursday, after a half day.
         assert_eq!(
             wait_reason("2026-12-24T18:30:00Z"),
             format!("{text} on Monday")

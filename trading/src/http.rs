@@ -1,4 +1,4 @@
-//! HTTP server: requests that are read whole, and answers.
+//! Minimal HTTP server with buffered requests, and response helpers.
 
 use std::{collections::BTreeMap, convert::Infallible, io, str::FromStr, time::Duration};
 
@@ -20,10 +20,10 @@ mod stream;
 
 pub(crate) use stream::stream;
 
-/// The largest body of a request.
+/// Maximum size of a request body.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// A request that was read to its end.
+/// HTTP request with its complete body.
 pub(crate) struct HttpRequest {
     pub(crate) method: Method,
     pub(crate) path: String,
@@ -32,16 +32,16 @@ pub(crate) struct HttpRequest {
     body: Bytes,
 }
 
-/// What is said: a status, and JSON or nothing.
+/// HTTP response with a buffered or streamed body.
 pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// There is no answer, and the connection ends.
+/// Error that closes the connection without a response.
 #[derive(Debug, thiserror::Error)]
 #[error("there is no answer")]
 pub(crate) struct ConnectionAborted;
 
 impl HttpRequest {
-    /// The inner error is the response to a body that is too large.
+    /// Reads a request. The inner error is the response for an oversized body.
     pub(crate) async fn read(
         request: Request<Incoming>,
     ) -> Result<Result<Self, HttpResponse>, ConnectionAborted> {
@@ -49,7 +49,8 @@ impl HttpRequest {
         let body = match Limited::new(&mut body, MAX_BODY_BYTES).collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) if error.is::<LengthLimitError>() => {
-                // A client that is still writing when the connection closes sees only a reset.
+                // Drain the body: a client that is still writing when the connection closes sees
+                // only a reset.
                 let discard = async { while let Some(Ok(_)) = body.frame().await {} };
                 let _ = tokio::time::timeout(Duration::from_secs(1), discard).await;
                 let message = format!("the body has more than {MAX_BODY_BYTES} bytes");
@@ -71,7 +72,7 @@ impl HttpRequest {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// The token of `Authorization: Bearer …`.
+    /// Returns the token from `Authorization: Bearer …`.
     pub(crate) fn bearer_token(&self) -> Option<&str> {
         self.header("authorization")?.strip_prefix("Bearer ")
     }
@@ -80,12 +81,12 @@ impl HttpRequest {
         &self.body
     }
 
-    /// The JSON of the body.
+    /// Parses the body as JSON.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, String> {
         serde_json::from_slice(&self.body).map_err(|error| error.to_string())
     }
 
-    /// The fields of a form.
+    /// Parses the body as a URL-encoded form.
     pub(crate) fn form(&self) -> BTreeMap<String, String> {
         form_urlencoded::parse(&self.body).into_owned().collect()
     }
@@ -94,7 +95,7 @@ impl HttpRequest {
         !self.query.is_empty()
     }
 
-    /// A value of the query.
+    /// Parses a query parameter, if present.
     pub(crate) fn query<T: FromStr>(&self, name: &str) -> Result<Option<T>, String> {
         let mut all = form_urlencoded::parse(self.query.as_bytes());
         let Some((_, value)) = all.find(|(key, _)| key == name) else {
@@ -107,7 +108,7 @@ impl HttpRequest {
     }
 }
 
-/// An answer with these headers.
+/// Builds a response with the given headers.
 fn build_response(
     status: StatusCode,
     headers: &[(HeaderName, &'static str)],
@@ -131,7 +132,7 @@ pub(crate) fn json(status: StatusCode, body: &Value) -> HttpResponse {
     build_response(status, &json, body.to_string())
 }
 
-/// Text of this kind.
+/// Builds a 200 response with the given content type.
 pub(crate) fn text(content_type: &'static str, text: String) -> HttpResponse {
     build_response(StatusCode::OK, &[(CONTENT_TYPE, content_type)], text)
 }
@@ -140,18 +141,19 @@ pub(crate) fn empty(status: StatusCode) -> HttpResponse {
     build_response(status, &[], String::new())
 }
 
-/// A page with a sentence.
+/// Builds an HTML page with a message.
 pub(crate) fn message_page(status: StatusCode, text: &str) -> HttpResponse {
     html(status, text, "<p>You can close this page.")
 }
 
-/// A page that asks something; a yes comes back to the same address.
+/// Builds an HTML page with a confirmation button that posts back to the same URL.
 pub(crate) fn confirm_page(text: &str, button_label: &str) -> HttpResponse {
     let form = format!("<form method=post><button>{button_label}</button></form>");
     html(StatusCode::OK, text, &form)
 }
 
-/// A page that has one of several things chosen; what was chosen comes back to the same address under this name.
+/// Builds an HTML page with radio buttons. The choice is posted back to the same URL as field
+/// `name`.
 pub(crate) fn choice_page(
     text: &str,
     name: &str,
@@ -169,13 +171,13 @@ pub(crate) fn choice_page(
     html(StatusCode::OK, text, &form)
 }
 
-/// A text as HTML has it, also between quotes.
+/// Escapes text for HTML content and double-quoted attributes.
 fn escape_html(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     text.replace('"', "&quot;")
 }
 
-/// A page that begins with a text; the rest is HTML.
+/// Builds an HTML page from plain `text` followed by the markup in `rest`.
 pub(crate) fn html(status: StatusCode, text: &str, rest: &str) -> HttpResponse {
     let text = escape_html(text);
     let page = format!(
@@ -185,14 +187,14 @@ pub(crate) fn html(status: StatusCode, text: &str, rest: &str) -> HttpResponse {
     );
     let headers = [
         (CONTENT_TYPE, "text/html; charset=utf-8"),
-        // A button that somebody else's page hides is no yes.
+        // Prevent clickjacking of the confirmation button.
         (CONTENT_SECURITY_POLICY, "frame-ancestors 'none'"),
         (REFERRER_POLICY, "no-referrer"),
     ];
     build_response(status, &headers, page)
 }
 
-/// Serves whoever connects.
+/// Accepts connections and serves each with `handler`.
 pub(crate) async fn accept_loop<F>(
     listener: &TcpListener,
     handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
@@ -202,14 +204,14 @@ where
 {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
-            // No file is free, most likely.
+            // Most likely out of file descriptors.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
         let service = service_fn(handler.clone());
         tokio::spawn(async move {
             let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-            // Whoever leaves early has what they wanted.
+            // Errors only mean that the client went away.
             let _ = connection.with_upgrades().await;
         });
     }

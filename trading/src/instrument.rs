@@ -1,7 +1,7 @@
-//! PURE: instruments. A symbol does not identify one: an option has its share's ticker at Interactive Brokers,
-//! and `T` is AT&T in New York and TELUS in Toronto.
+//! PURE: instrument identity. A symbol alone is ambiguous: at Interactive Brokers an option has its
+//! underlying's ticker, and `T` is AT&T in New York but TELUS in Toronto.
 //!
-//! The trader's own orders are always for a US stock. Everything else is shown, and left alone.
+//! The trader places orders only for US stocks. Other instruments are displayed but never traded.
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use crate::json_fields::decimal_to_json;
 
-/// The currency of all orders that the trader sends.
+/// Currency of all orders that the trader sends.
 pub(crate) const USD: &str = "USD";
-/// The shares that the price of a US equity option is for.
+/// Shares per US equity option contract.
 pub(crate) const US_OPTION_MULTIPLIER: u32 = 100;
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
@@ -40,32 +40,33 @@ impl AssetClass {
 /// An instrument's identity, apart from its symbol. The default is a US stock.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Instrument {
-    /// The broker's id.
+    /// The broker's instrument id.
     pub(crate) id: Option<String>,
     pub(crate) class: AssetClass,
-    /// The currency of its price.
+    /// Currency in which the instrument is priced.
     pub(crate) currency: Option<String>,
     /// Units of the underlying per contract.
     pub(crate) multiplier: Option<Decimal>,
-    /// Whether an order for its symbol would go to another listing.
+    /// Whether an order for this symbol would go to a different listing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_other_listing: bool,
 }
 
 impl Instrument {
-    /// Whether an order for its symbol is an order for this instrument.
+    /// Returns whether the trader can trade this instrument by its symbol, that is, it is the US
+    /// stock.
     pub(crate) fn is_tradable(&self) -> bool {
         let is_in_dollars = self.currency.as_deref().is_none_or(|it| it == USD);
         self.class == AssetClass::Stock && is_in_dollars && !self.is_other_listing
     }
 
-    /// The currency of its price, if the broker has said it or it is a US stock.
+    /// Returns the reported currency, or USD for a US stock.
     pub(crate) fn known_currency(&self) -> Option<&str> {
         let implied = self.is_tradable().then_some(USD);
         self.currency.as_deref().or(implied)
     }
 
-    /// Adds what another description of the same instrument has.
+    /// Fills in missing fields from another description of the same instrument.
     pub(crate) fn complete_from(&mut self, other: &Self) {
         self.id = self.id.take().or_else(|| other.id.clone());
         self.currency = self.currency.take().or_else(|| other.currency.clone());
@@ -75,15 +76,16 @@ impl Instrument {
         }
     }
 
-    /// Compares this with the id of the instrument that orders for its symbol go to.
+    /// Marks this as another listing if its id differs from `traded_id`, the instrument that orders
+    /// for its symbol go to.
     pub(crate) fn compare_listing(&mut self, traded_id: Option<&str>) {
         let ids = self.id.as_deref().zip(traded_id);
         self.is_other_listing |= ids.is_some_and(|(own, traded)| own != traded);
     }
 
-    /// Whether an order's instrument and a position's may be the same. In doubt they are.
+    /// Returns whether an order's instrument may be the same as a position's. Errs towards `true`.
     pub(crate) fn may_be_same(&self, symbol: &str, other: &Self, other_symbol: &str) -> bool {
-        // Orders are for a pair and positions in a coin, so their ids need not agree.
+        // Crypto orders are for a pair and positions are in a coin, so their ids may differ.
         let ids = self.id.as_ref().zip(other.id.as_ref());
         if let Some((own, others)) = ids.filter(|_| self.class != AssetClass::Crypto) {
             return own == others;
@@ -95,7 +97,8 @@ impl Instrument {
         }
     }
 
-    /// Adds the fields of an instrument that is no US stock to a position, order or trade in JSON.
+    /// Adds an `instrument` field to the JSON of a position, order or trade, unless this is a US
+    /// stock.
     pub(crate) fn add_to_json(&self, object: &mut Value) {
         if !self.is_tradable() {
             object["instrument"] = json!({
@@ -114,15 +117,16 @@ pub(crate) enum OptionRight {
     Put,
 }
 
-/// Whether an option is on a stock, by their symbols. The OCC's root for `BRK.B` is `BRKB`, and Interactive Brokers
-/// writes `BRK B`. The root of an adjusted option ends in a digit.
+/// Returns whether `stock` is the underlying of `option`, by symbol. The OCC root for `BRK.B` is
+/// `BRKB`, Interactive Brokers writes `BRK B`, and an adjusted option's root ends in a digit.
 pub(crate) fn is_option_on(option: &str, stock: &str) -> bool {
     let mut words = option.split(|c: char| !c.is_ascii_alphabetic());
     let root = words.next().unwrap_or_default();
     root == stock.replace('.', "") || stock.split('.').next() == Some(root)
 }
 
-/// Reads the right from an OCC symbol (`AAPL  300118C00250000`) or a description (`AAPL JAN2030 250 C`).
+/// Parses call or put from an OCC symbol (`AAPL 300118C00250000`) or a description
+/// (`AAPL JAN2030 250 C`).
 pub(crate) fn option_right(option: &str) -> Option<OptionRight> {
     let are_digits = |bytes: &[u8]| bytes.iter().all(u8::is_ascii_digit);
     let mut windows = option.as_bytes().windows(15);

@@ -1,12 +1,12 @@
-//! The journal of orders: an event is on the disk before anything follows from it.
+//! Write-ahead journal of order events. Each event is durable before anything acts on it.
 //!
-//! The file `orders` begins with a line that names its format. Each further line holds the records that were
-//! written together: their CRC-32 in hexadecimal, a space, and JSON. If the machine dies while the last line
-//! is written, it has no end, or lacks some of its blocks, as these reach the disk in any order. Nothing has followed
-//! from it: it is dropped. Any other damage ends the start.
+//! The file `orders` starts with a header line that names the format. Each further line is one
+//! batch of records: a hexadecimal CRC-32, a space, and JSON. A crash during the last write leaves
+//! a line without its newline, or with missing sectors, since those reach the disk in any order.
+//! Nothing has acted on such a line, so it is dropped. Any other corruption aborts startup.
 //!
-//! What nobody waits for any more moves to the file `archive`, which is written the same way and read only for
-//! the story of an order.
+//! Compaction moves finished orders to the file `archive`, which has the same format and is read
+//! only for order histories and statements.
 
 use std::{
     collections::BTreeSet,
@@ -27,18 +27,19 @@ mod snapshot;
 
 const JOURNAL_FILE: &str = "orders";
 const ARCHIVE_FILE: &str = "archive";
-/// What is to take the journal's place.
+/// Temporary file that replaces the journal after compaction.
 const COMPACTION_TEMP_FILE: &str = "orders.new";
-/// Two bits lie between any two of these numbers: one that flips makes none of another.
+/// First line of the journal. Versions are numbered 1, 2, 4 so that a single flipped bit cannot
+/// turn one valid version into another.
 const HEADER: &str = "tidings-trader orders 4\n";
-/// They knew fewer events; all of them are read still.
+/// Headers of earlier versions, which had fewer event types and are still readable.
 const LEGACY_HEADERS: [&str; 2] = ["tidings-trader orders 1\n", "tidings-trader orders 2\n"];
-/// Disks write so many bytes at once, or a multiple of that.
+/// Smallest unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
-/// Records that may be written together.
+/// Maximum number of records per write.
 const MAX_BATCH_RECORDS: usize = 1_000;
 
-/// Why there is no journal.
+/// Error from opening the journal.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JournalError {
     #[error("{path}: {error}")]
@@ -55,7 +56,7 @@ pub(crate) enum JournalError {
 }
 
 impl JournalError {
-    /// What has failed with this file.
+    /// Returns a closure that wraps an I/O error with `path`.
     fn io_at(path: &Path) -> impl Fn(io::Error) -> Self + Copy {
         move |error| Self::Io {
             path: path.to_owned(),
@@ -64,36 +65,37 @@ impl JournalError {
     }
 }
 
-/// The disk has failed: nothing more can be relied on.
+/// A journal write failed, so no further event can be made durable.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("orders cannot be written to the disk")]
 pub(crate) struct JournalWriteError;
 
-/// Accounts with the ids of orders. The id of a removed account's order may be used again.
+/// Pairs of account name and order id. Ids alone are not unique, since those of a removed account
+/// can be reused.
 type OrderKeys = BTreeSet<(String, String)>;
 
-/// What is to be done before somebody goes on.
+/// Command for the writer thread.
 enum WriterCommand {
     Write(Box<JournalRecord>),
     Flush,
-    /// These orders belong into the archive.
+    /// Compacts the journal by moving these orders to the archive.
     Archive(OrderKeys),
 }
 
-/// Who waits is told whether it was done.
+/// A command and the channel that reports whether it succeeded.
 type QueuedCommand = (WriterCommand, oneshot::Sender<bool>);
 
-/// Writes, in the order of its calls.
+/// Handle to the journal's writer thread. Records are written in call order.
 #[derive(Clone, Debug)]
 pub(crate) struct Journal {
     commands: Sender<QueuedCommand>,
     path: PathBuf,
-    /// Closed once the disk has failed.
+    /// Closed when the writer thread stops after a disk failure.
     writer_alive: watch::Receiver<()>,
 }
 
 impl Journal {
-    /// Opens the journal of a folder; gives what it holds.
+    /// Opens the journal in `dir`, and returns it with its records.
     pub(crate) fn open(dir: &Path) -> Result<(Self, Vec<JournalRecord>), JournalError> {
         let path = dir.join(JOURNAL_FILE);
         let failed = JournalError::io_at(&path);
@@ -109,7 +111,7 @@ impl Journal {
         if valid_len == 0 {
             file.write_all(HEADER.as_bytes()).map_err(failed)?;
         }
-        // An earlier version says then that a newer one was here.
+        // Upgrade the header, so that older versions refuse the file.
         let marked = file.write_all_at(HEADER.as_bytes(), 0);
         marked.map_err(failed)?;
         file.sync_all().map_err(failed)?;
@@ -135,7 +137,7 @@ impl Journal {
         Ok((journal, records))
     }
 
-    /// Writes a record. It takes its place now, and is on the disk once the future is ready.
+    /// Queues a record immediately. The future resolves once the record is durable.
     pub(crate) fn write(
         &self,
         record: JournalRecord,
@@ -144,13 +146,14 @@ impl Journal {
         async { written.await.map(drop) }
     }
 
-    /// Ready once all is on the disk that was written before.
+    /// Resolves once all previously queued records are durable.
     pub(crate) fn flushed(&self) -> impl Future<Output = Result<(), JournalWriteError>> + use<> {
         let flushed = self.enqueue(WriterCommand::Flush);
         async { flushed.await.map(drop) }
     }
 
-    /// Moves orders to the archive; says whether the disk has allowed it.
+    /// Compacts the journal by moving orders to the archive. Resolves to `false` if that failed but
+    /// the journal is still usable.
     pub(crate) fn archive(
         &self,
         orders: OrderKeys,
@@ -163,12 +166,12 @@ impl Journal {
         task: WriterCommand,
     ) -> impl Future<Output = Result<bool, JournalWriteError>> + use<> {
         let (done, ready) = oneshot::channel();
-        // Without a thread that writes, nobody answers.
+        // If the writer thread is gone, the sender is dropped and the future fails.
         let _ = self.commands.send((task, done));
         async { ready.await.map_err(|_| JournalWriteError) }
     }
 
-    /// Ready if the disk fails.
+    /// Resolves when a journal write has failed.
     pub(crate) async fn wait_for_failure(&self) {
         let _ = self.writer_alive.clone().changed().await;
     }
@@ -180,7 +183,7 @@ fn open(path: &Path) -> io::Result<File> {
     options.mode(0o600).open(path)
 }
 
-/// Reads all records; says how many bytes they take.
+/// Reads all records. Also returns the length of the file's valid prefix.
 fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), JournalError> {
     let mut lines = BufReader::new(file);
     let (mut records, mut valid_len) = (Vec::new(), 0);
@@ -225,11 +228,12 @@ fn is_known_header(line: &[u8]) -> bool {
     all.into_iter().any(|format| line == format.as_bytes())
 }
 
-/// Whether whole blocks of a line that begins there were never written: they read as zeros, which no record has.
+/// Returns whether a line at file offset `begin` contains unwritten sectors. They read as zeros,
+/// which no record contains.
 fn has_unwritten_sectors(line: &[u8], begin: u64) -> bool {
     let first = (SECTOR_BYTES - begin % SECTOR_BYTES) as usize;
     let (first, rest) = line.split_at(first.min(line.len()));
-    // The last one has the end of the line.
+    // Skip the final partial sector, which holds the newline.
     let (rest, _) = rest.as_chunks::<{ SECTOR_BYTES as usize }>();
     let is_blank = |block: &[u8]| !block.is_empty() && block.iter().all(|byte| *byte == 0);
     is_blank(first) || rest.iter().any(|block| is_blank(block))
@@ -267,10 +271,10 @@ fn run_writer(mut file: File, dir: &Path, queue: &Receiver<QueuedCommand>) -> io
             match archive(&file, dir, &old) {
                 Ok(new) => {
                     file = new;
-                    // Until then, the old one may come back.
+                    // Until the directory is synced, a crash could bring back the old journal.
                     sync_dir(dir)?;
                 }
-                // It only grows.
+                // Not fatal: the journal just keeps growing.
                 Err(error) => {
                     log::write(format_args!("old orders stay in the journal: {error}"));
                     is_done = false;
@@ -278,7 +282,7 @@ fn run_writer(mut file: File, dir: &Path, queue: &Receiver<QueuedCommand>) -> io
             }
         }
         for done in waiters {
-            // Whoever asked may have left.
+            // The caller may have stopped waiting.
             let _ = done.send(is_done);
         }
     }
@@ -293,7 +297,7 @@ fn encoded_line(records: &[JournalRecord]) -> io::Result<Vec<u8>> {
     Ok(encoded_line)
 }
 
-/// Moves orders from the journal to the archive; gives the journal without them.
+/// Moves orders from the journal to the archive. Returns the compacted journal file.
 fn archive(mut journal: &File, dir: &Path, orders: &OrderKeys) -> io::Result<File> {
     journal.rewind()?;
     let broken = |error: JournalError| io::Error::other(error.to_string());
@@ -306,7 +310,7 @@ fn archive(mut journal: &File, dir: &Path, orders: &OrderKeys) -> io::Result<Fil
 
     let path = dir.join(ARCHIVE_FILE);
     let mut file = open(&path)?;
-    // Its last write may have been cut short.
+    // The archive's last write may have been torn.
     let valid_len = last_line_end(&file)?;
     file.set_len(valid_len)?;
     append_records(&mut file, &old)?;
@@ -319,7 +323,7 @@ fn archive(mut journal: &File, dir: &Path, orders: &OrderKeys) -> io::Result<Fil
     Ok(new)
 }
 
-/// Where the last whole line ends.
+/// Returns the offset just past the last complete line.
 fn last_line_end(file: &File) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     let mut block = [0; 1 << 16];
@@ -335,7 +339,7 @@ fn last_line_end(file: &File) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Writes records at the end of a file, in a few lines.
+/// Appends records in batches and fsyncs. Writes the header if the file is empty.
 fn append_records(file: &mut File, records: &[JournalRecord]) -> io::Result<()> {
     if file.seek(io::SeekFrom::End(0))? == 0 {
         file.write_all(HEADER.as_bytes())?;

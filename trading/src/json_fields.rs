@@ -1,4 +1,4 @@
-//! PURE: fields of orders in JSON, as programs write them: numbers, prices, sides.
+//! PURE: parsing and validation of the JSON fields of orders: numbers, prices, sides and types.
 
 use rust_decimal::{Decimal, prelude::ToPrimitive};
 use serde::Deserialize;
@@ -8,11 +8,12 @@ use crate::order_types::{
     BracketExits, OrderType, Side, TimeInForce, TrailOffset, limit_at, stop_at,
 };
 
-/// The highest price of an order, in dollars. With the largest quantity, no value comes near an overflow.
+/// Maximum order price in dollars. Even at the maximum quantity, no order value comes near
+/// overflow.
 const MAX_PRICE: u32 = 10_000_000;
 const MAX_QUANTITY: u32 = 1_000_000_000;
 
-/// A number, as a number or as text: programs send both.
+/// Decimal that deserializes from a JSON number or string, since clients send both.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(try_from = "Value")]
 pub(crate) struct JsonDecimal(pub(crate) Decimal);
@@ -32,7 +33,7 @@ impl TryFrom<Value> for JsonDecimal {
     }
 }
 
-/// A field that may have a price.
+/// An optional price, with its field name for error messages.
 #[derive(Clone, Copy)]
 pub(crate) struct PriceField<'a> {
     pub(crate) name: &'a str,
@@ -45,7 +46,7 @@ impl<'a> PriceField<'a> {
     }
 }
 
-/// A number for those who show it.
+/// Converts a decimal to a JSON number.
 pub(crate) fn decimal_to_json(number: Decimal) -> Value {
     json!(number.to_f64())
 }
@@ -88,7 +89,7 @@ pub(crate) fn order_type(
     }
 }
 
-/// A stop that follows the price: by an amount of money, or by so many hundredths of it.
+/// Parses a trailing stop from either a dollar amount or a percentage.
 pub(crate) fn trailing_stop(
     amount: PriceField<'_>,
     percent: PriceField<'_>,
@@ -117,7 +118,7 @@ pub(crate) fn trailing_stop(
     Ok(OrderType::TrailingStop(trail))
 }
 
-/// A price has whole cents; below a dollar, hundredths of them.
+/// Validates a price: whole cents, or hundredths of a cent below one dollar.
 pub(crate) fn parse_price(field: PriceField<'_>) -> Result<Decimal, String> {
     let PriceField { name, number } = field;
     let JsonDecimal(price) = number.ok_or_else(|| format!("{name} is required"))?;
@@ -132,7 +133,7 @@ pub(crate) fn parse_price(field: PriceField<'_>) -> Result<Decimal, String> {
     }
 }
 
-/// The exits of a position that is opened on this side.
+/// Validates the exits of a position that is opened on `side`.
 pub(crate) fn bracket_exits(
     side: Side,
     profit: PriceField<'_>,

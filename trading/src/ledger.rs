@@ -1,12 +1,12 @@
-//! PURE: the ledger: all trades of an account, and their profits.
+//! PURE: the ledger of an account's trades and their realized profits.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `replay` | the trades in the journal |
-//! | `dates` | their times, by the broker's fills |
-//! | `basis` | positions that the trades do not explain |
-//! | `profit` | realized profits |
-//! | `show` | the statement in JSON and CSV |
+//! | `replay` | extracts trades from the journal |
+//! | `dates` | dates them by the broker's fills |
+//! | `cost_basis` | finds positions that the trades do not explain |
+//! | `profit` | computes realized profit and loss |
+//! | `export` | writes the statement as JSON or CSV |
 
 use std::collections::HashMap;
 
@@ -32,12 +32,13 @@ pub(crate) use dates::OwnFills;
 pub(crate) use profit::compute_entries;
 pub(crate) use replay::JournalReplay;
 
-/// Shares that were traded at one moment.
+/// One trade in the ledger: a quantity of an order filled at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Trade {
-    /// In ms since 1970: the broker's time, or else when the trade was first seen.
+    /// Unix time in ms: the broker's if known, otherwise when the trade was first seen.
     pub(crate) at: u64,
-    /// Of an own trade, by this machine's clock: when its order was sent, and when it was first seen.
+    /// For our own trades, the local times at which the order was sent and the trade was first
+    /// seen.
     pub(crate) local_bounds: Option<(u64, u64)>,
     pub(crate) id: String,
     pub(crate) order: String,
@@ -47,20 +48,19 @@ pub(crate) struct Trade {
     pub(crate) quantity: Decimal,
     /// Quantity times price, without a multiplier.
     pub(crate) cost: Decimal,
-    /// Of the order, in all, with these.
+    /// The order's cumulative quantity after this trade.
     pub(crate) filled: Decimal,
-    /// Whether it was made in the broker's own app, or by the broker.
+    /// Whether the trade was made in the broker's app or by the broker itself.
     pub(crate) is_external: bool,
-    /// Whether its order could not open a position.
+    /// Whether the order was close-only.
     pub(crate) only_closes: bool,
     pub(crate) fee: Fee,
 }
 
-/// The trades of an account.
+/// All trades of an account.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     pub(crate) trades: Vec<Trade>,
-    /// Our orders, by the broker's names for them.
     pub(crate) order_ids_by_broker_id: HashMap<String, String>,
 }
 
@@ -68,14 +68,14 @@ pub(crate) struct Ledger {
 #[derive(Clone, Debug)]
 pub(crate) struct LedgerEntry {
     pub(crate) trade: Trade,
-    /// None if it closes nothing, or for the reason in `no_profit`.
+    /// `None` if the trade closes nothing, or for the reason in `unknown_pnl_reason`.
     pub(crate) realized_pnl: Option<Decimal>,
-    /// The same less the fees of what was opened and closed; none, if one of them is not known.
+    /// Realized profit less opening and closing fees. `None` if any fee is unknown.
     pub(crate) net_pnl: Option<Decimal>,
     pub(crate) unknown_pnl_reason: Option<UnknownPnlReason>,
 }
 
-/// Why the profit of a trade is not known.
+/// Reason why a trade's realized profit cannot be computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum UnknownPnlReason {
     #[error("cost basis unknown: the shares were held before the first known trade")]
@@ -88,7 +88,7 @@ pub(crate) enum UnknownPnlReason {
     Instrument,
 }
 
-/// An account's trades, oldest first, and what it was charged.
+/// An account's trades, oldest first, and its fees.
 #[derive(Debug)]
 pub(crate) struct Statement {
     pub(crate) account: String,
@@ -108,7 +108,7 @@ impl Trade {
         }
     }
 
-    /// The trade's time, corrected as far as this machine's clock is known to differ from the broker's.
+    /// Returns the trade's time on the local clock, by clamping it to `local_bounds`.
     fn local_time(&self) -> u64 {
         let (sent, report) = self.local_bounds.unwrap_or((0, u64::MAX));
         self.at.max(sent).min(report)
@@ -134,7 +134,8 @@ impl LedgerEntry {
 }
 
 impl Statement {
-    /// Keeps one year. Its profits stay as they are, though the purchases may be from earlier years.
+    /// Keeps only one year's entries and charges. Profits are unchanged, even if based on earlier
+    /// years' purchases.
     pub(crate) fn retain_year(&mut self, year: i32) {
         self.entries
             .retain(|entry| trading_day(entry.trade.at).year() == year);
@@ -143,7 +144,7 @@ impl Statement {
     }
 }
 
-/// The day of a trade or of a charge at the exchange: by it years are told apart.
+/// Returns the date in New York, which determines the year of a trade or charge.
 pub(crate) fn trading_day(at: u64) -> Date {
     to_new_york(timestamp::from_ms(at)).date()
 }

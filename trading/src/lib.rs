@@ -1,32 +1,33 @@
-//! `tidings-trader` takes orders to brokers, and has an exchange to try that on.
+//! `tidings-trader` sends orders to brokers, and includes a simulated exchange for testing.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `cli` | the command line |
-//! | `serve` | the executor: all of the parts below |
-//! | `api` | its HTTP API |
-//! | `hook` | orders from users' own clients |
-//! | `notifier` | tells users, through the gateway |
-//! | `desk` | carries out the orders of one account: `work` does what comes next, `watch` looks at the rest |
-//! | `journal` | what must not be forgotten |
-//! | `oauth` | users log in at their broker |
-//! | `login_reminder`, `discord` | logins that end soon; notices for people who watch over it |
-//! | `figures`, `log` | what is counted; what is said on standard error |
-//! | `files` | small files, written whole |
-//! | `account_store`, `logins`, `cipher` | accounts that were added through the API; users' logins at brokers; their encryption |
-//! | `broker` | what is known of brokers; Alpaca and Schwab |
-//! | `book`, `order` | PURE: what is known of orders, and what comes next |
-//! | `settings` | what the operator has set |
-//! | `hours` | PURE: when markets are open |
-//! | `ledger`, `fill`, `fees` | PURE: trades for the books; the broker's record of them; what it charges |
-//! | `limits` | PURE: what an account forbids its own orders |
-//! | `instrument` | PURE: what a position or order is in, besides its symbol |
-//! | `show`, `form`, `order_types` | PURE: orders in JSON; what they are made of |
-//! | `exchange` | accounts, orders and prices, behind the API of a broker |
-//! | `http`, `client` | answers and requests |
-//! | `times`, `clock` | times as text and as numbers; how far a broker's clock is from ours |
+//! | `cli` | command-line interface |
+//! | `serve` | the running trader, which ties together the modules below |
+//! | `api` | HTTP API |
+//! | `hook` | orders from users' clients, forwarded by the gateway |
+//! | `notifier` | notifies users through the gateway |
+//! | `account_worker` | executes one account's orders and reconciles them with the broker |
+//! | `journal` | write-ahead log of order events |
+//! | `oauth` | users' OAuth logins at brokers |
+//! | `login_reminder`, `discord` | login expiry reminders; notifications for operators |
+//! | `metrics`, `log` | metrics; logging to standard error |
+//! | `files` | crash-safe small files |
+//! | `account_store`, `logins`, `cipher` | encrypted storage of accounts and broker logins |
+//! | `broker` | clients for Alpaca, Schwab and Interactive Brokers |
+//! | `book`, `order` | PURE: order state machine and scheduling |
+//! | `settings` | the settings file |
+//! | `hours` | PURE: market hours |
+//! | `ledger`, `fill`, `fees` | PURE: trades and realized profits; executions; fees |
+//! | `limits` | PURE: per-account risk limits |
+//! | `instrument` | PURE: instrument identity |
+//! | `order_json`, `json_fields`, `order_types` | PURE: orders in JSON; their basic types |
+//! | `exchange` | simulated exchange that serves the brokers' APIs |
+//! | `http`, `client` | HTTP server and client |
+//! | `timestamp`, `clock` | time conversions; broker clock skew |
 //!
-//! **Invariant:** nothing leaves for a broker before the journal has on the disk that it will.
+//! **Invariant:** no order is sent to a broker before the intent to send it is durable in the
+//! journal.
 
 mod account_store;
 mod account_worker;

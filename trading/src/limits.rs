@@ -1,8 +1,8 @@
-//! PURE: limits that an account sets to its own orders, whoever asks for them.
+//! PURE: per-account risk limits, applied to every order regardless of its source.
 //!
-//! Sizes hold for every order. What would keep somebody in a position holds only for orders that open or enlarge
-//! one: the loss of the day, and the symbols. An exit of a bracket has the size of its entry, so only its price
-//! is checked. What is not known refuses the order.
+//! Size limits apply to all orders. Limits that could trap a user in a position (daily loss and
+//! symbol lists) apply only to orders that open or enlarge one. A bracket's exit has the size of
+//! its entry, so only its price is checked. Checks fail closed: missing data rejects the order.
 
 use std::fmt::Write;
 
@@ -16,52 +16,53 @@ use crate::{
     order_types::{OrderType, Side, TrailOffset},
 };
 
-/// The settings `accounts.NAME.limits`. The aliases are their names in the API.
+/// The settings in `accounts.NAME.limits`. The aliases are their names in the API.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RiskLimits {
-    /// Shares in one order.
+    /// Maximum shares per order.
     #[serde(alias = "orderShares")]
     order_shares: Option<JsonDecimal>,
-    /// What one order may be worth.
+    /// Maximum value of an order.
     #[serde(alias = "orderValue")]
     order_value: Option<JsonDecimal>,
-    /// What may be lost in a day before nothing new is opened.
+    /// Daily loss at which new positions are no longer opened.
     #[serde(alias = "dayLoss")]
     day_loss: Option<JsonDecimal>,
-    /// How far a limit may be from the last price, in percent of it.
+    /// Maximum distance of a limit price from the last price, in percent.
     #[serde(alias = "pricePercent")]
     price_percent: Option<JsonDecimal>,
-    /// What alone may be bought, or sold short.
+    /// Allowlist of symbols that may be bought or sold short.
     symbols: Option<Vec<String>>,
-    /// What may not.
+    /// Blocklist of symbols that may not be bought or sold short.
     #[serde(alias = "noSymbols")]
     no_symbols: Option<Vec<String>>,
 }
 
-/// What the broker must be asked before it is clear whether an order is allowed.
+/// Broker data needed to check an order against the limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequiredData {
-    /// The account's positions.
+    /// Whether the account's positions are needed.
     pub(crate) account: bool,
-    /// The account's profit today.
+    /// Whether today's profit is needed.
     pub(crate) day_change: bool,
     pub(crate) price: bool,
 }
 
-/// What the broker says; what it does not say is none.
+/// Broker data for a risk check. A field is `None` if the broker did not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RiskInputs {
-    /// The last price of the symbol.
+    /// Last price of the symbol.
     pub(crate) price: Option<Decimal>,
-    /// The quantity that the order can trade without opening a position, whatever other orders do.
+    /// Quantity that the order can trade without opening a position, even if all other orders fill.
     pub(crate) closable: Option<Decimal>,
-    /// The account's profit today, without deposits and withdrawals.
+    /// Today's profit, excluding deposits and withdrawals.
     pub(crate) day_change: Option<Decimal>,
 }
 
 impl RiskInputs {
-    /// Whether an order is known to only make a position smaller. Its exits would open one again.
+    /// Returns whether an order is known only to reduce a position. A bracket never qualifies,
+    /// since its exits would reopen one.
     pub(crate) fn only_reduces_position(&self, request: &OrderRequest) -> bool {
         request.exits.is_none()
             && self
@@ -70,17 +71,17 @@ impl RiskInputs {
     }
 }
 
-/// The kind of request that is checked.
+/// Kind of request being checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckKind {
-    /// A new order, or the replacement of one.
+    /// A new or replacement order.
     Order,
-    /// New prices for an exit.
+    /// New prices for a bracket's exit.
     Exit,
 }
 
 impl RiskLimits {
-    /// Why these cannot be meant, if that is so.
+    /// Returns why the limits are invalid, if they are.
     pub(crate) fn validation_error(&self) -> Option<String> {
         let numbers = [
             ("order_shares", self.order_shares),
@@ -122,7 +123,7 @@ impl RiskLimits {
         }
     }
 
-    /// Refuses an order that exceeds a limit, or of which that cannot be told.
+    /// Rejects an order that exceeds a limit or cannot be checked against it.
     pub(crate) fn check(
         &self,
         request: &OrderRequest,
@@ -155,7 +156,7 @@ impl RiskLimits {
             }
         }
         self.check_price(request, request.side, request.kind, check_kind, price)?;
-        // With a price of its own, the entry has its exits on the right sides of that.
+        // Exits of a priced entry were already validated against the entry price.
         if let (Some(exits), OrderType::Market) = (request.exits, request.kind) {
             self.check_price(
                 request,
@@ -185,8 +186,8 @@ impl RiskLimits {
         Ok(())
     }
 
-    /// Refuses a limit price that is too far from the last price. An exit may wait at any distance, but may not
-    /// give that much away.
+    /// Rejects a limit price too far from the last price. An exit may be any distance away on the
+    /// favorable side.
     fn check_price(
         &self,
         request: &OrderRequest,
@@ -218,26 +219,28 @@ impl RiskLimits {
         ))
     }
 
-    /// Whether an order that has kept to these limits answers a question of Interactive Brokers with yes, by the
-    /// broker's number for it. Whoever has set limits has said there how far, how many and how much; without the one
-    /// that the question is about, a person has to be asked. No size keeps anybody in a position, though.
+    /// Returns whether to confirm an Interactive Brokers prompt, given its message id, for an order
+    /// that passed these limits.
+    ///
+    /// If any limits are set, a prompt about price, quantity or value is confirmed only when the
+    /// corresponding limit is set. Size prompts never block a closing order.
     pub(crate) fn allows_confirmation(&self, message_id: &str, only_closes: bool) -> bool {
         let has_size_limit = self.order_shares.is_some() || self.order_value.is_some();
         let limit = match message_id {
             "o163" if only_closes && !has_size_limit => return true,
             "o383" | "o451" if only_closes => return true,
-            // The price is far from the last one.
+            // The price is far from the last price.
             "o163" => self.price_percent,
-            // More shares than usual.
+            // The quantity is unusually large.
             "o383" => self.order_shares,
-            // More money than usual.
+            // The value is unusually large.
             "o451" => self.order_value,
             _ => return true,
         };
         limit.is_some() || *self == Self::default()
     }
 
-    /// Why a symbol may not be traded, if that is so.
+    /// Returns why a symbol may not be traded, if it may not.
     fn symbol_violation(&self, symbol: &str) -> Option<String> {
         let has = |all: &[String]| all.iter().any(|one| one.eq_ignore_ascii_case(symbol));
         if self.no_symbols.as_deref().is_some_and(has) {
@@ -246,7 +249,7 @@ impl RiskLimits {
         let only = self.symbols.as_deref().filter(|only| !has(only))?;
         let mut names = String::new();
         for name in only.iter().take(10) {
-            // A text takes all that is written to it.
+            // Writing to a `String` cannot fail.
             let _ = write!(names, " {name}");
         }
         Some(format!(
@@ -254,7 +257,7 @@ impl RiskLimits {
         ))
     }
 
-    /// As people are shown it; null, if there is none.
+    /// Renders the limits as JSON, or `null` if none is set.
     pub(crate) fn to_json(&self) -> Value {
         if *self == Self::default() {
             return Value::Null;
@@ -276,8 +279,9 @@ fn missing_data_error(name: &str, limit: Decimal, what: &str) -> String {
     format!("limits.{name} is {limit}, and the broker does not say {what}")
 }
 
-/// The value of an order at the highest price at which it can plausibly fill. Only the limit of a purchase bounds
-/// that without the last price: a stop that the price has passed is a market order.
+/// Returns an order's value at the highest price at which it can plausibly fill. Only a buy limit
+/// bounds that without the last price, since a stop that the price has passed acts as a market
+/// order.
 fn notional_value(request: &OrderRequest, last_price: Option<Decimal>) -> Option<Decimal> {
     let price = match (request.side, request.kind) {
         (Side::Buy, OrderType::Limit { limit } | OrderType::StopLimit { limit, .. }) => limit,

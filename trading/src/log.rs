@@ -1,11 +1,11 @@
-//! The program's log, on standard error: one line for each message, whatever the names and errors
-//! say that are in it.
+//! Logging to standard error. Each message takes one line, whatever untrusted names or errors it
+//! contains.
 
 use std::fmt::Display;
 
 use tidings_line::{MAX_LINE_BYTES, escape, escape_truncated};
 
-/// Says something that whoever watches over the program should know.
+/// Logs a message for the operator.
 pub(crate) fn write(message: impl Display) {
     eprintln!(
         "tidings-trader: {}",
@@ -13,8 +13,8 @@ pub(crate) fn write(message: impl Display) {
     );
 }
 
-/// Says why the program ends, or a command failed. What has several lines, as a faulty place in the settings,
-/// keeps them; only the first begins like one of the log.
+/// Prints the error that ends the program or a command. A multi-line error, such as one in the
+/// settings, keeps its lines, indented so that they cannot pass for log entries.
 pub(crate) fn fatal(message: &str) {
     eprintln!("tidings-trader: {}", indent_lines(message));
 }

@@ -1,4 +1,4 @@
-//! Reminders of logins at brokers that end in a few days, in the log and on Discord.
+//! Reminds the operator, in the log and on Discord, of broker logins that are about to expire.
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
@@ -7,11 +7,12 @@ use tidings_base::reloadable::Reloadable;
 use crate::{api::Api, log, timestamp::now_ms};
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// From so many days before the end on, once a day.
+/// Number of days before expiry at which daily reminders start.
 const REMINDER_DAYS: u64 = 3;
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What is said of a login that ends then, if anything is; `open` orders wait at the broker.
+/// Returns the reminder for a login, if one is due. `open` is the number of orders working at the
+/// broker.
 fn reminder_text(name: &str, expires_at: u64, open: usize, now: u64) -> Option<String> {
     let days = expires_at.saturating_sub(now) / DAY_MS;
     if days >= REMINDER_DAYS {
@@ -35,9 +36,9 @@ fn reminder_text(name: &str, expires_at: u64, open: usize, now: u64) -> Option<S
     ))
 }
 
-/// Tells of logins that end.
+/// Periodically checks all logins and sends reminders.
 pub(crate) async fn run(api: &Reloadable<Api>) -> Infallible {
-    // By account: for which end, on which day, and whether it had passed.
+    // Last reminder per account: the expiry, the day, and whether the login had expired.
     let mut reminded = BTreeMap::new();
     loop {
         let (now, api) = (now_ms(), api.load_full());

@@ -1,4 +1,4 @@
-//! Users' logins at brokers: on the disk they are encrypted.
+//! Users' broker logins, stored encrypted on disk.
 
 use std::{
     fs, io,
@@ -13,28 +13,28 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// A login at Schwab holds so long, whatever is renewed meanwhile, in ms.
+/// Lifetime of a Schwab login. Refreshing tokens does not extend it.
 const SCHWAB_LOGIN_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
 
-/// What a login is worth.
+/// Decrypted contents of a login file.
 #[derive(Clone, Deserialize, Serialize)]
 struct StoredLogin {
     token: String,
-    /// When the user has logged in, in ms since 1970.
+    /// Unix time in ms.
     #[serde(rename = "since")]
     logged_in_at: u64,
-    /// Which of its accounts the user has chosen, by the broker's number.
+    /// Broker account number that the user selected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     account: Option<String>,
 }
 
-/// The broker's number for an account of ours, once the broker has confirmed it.
+/// Returns the broker account number bound to an account name, once confirmed.
 pub(crate) fn confirmed_account_number(dir: &Path, name: &str) -> Option<String> {
     let number = fs::read_to_string(dir.join(format!("account-{name}")));
     number.ok().filter(|number| !number.is_empty())
 }
 
-/// Deletes the stored login of an account.
+/// Deletes an account's stored login.
 pub(crate) fn delete(dir: &Path, name: &str) -> io::Result<()> {
     files::remove_if_exists(&path(dir, name))
 }
@@ -53,23 +53,23 @@ fn path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("login-{name}"))
 }
 
-/// One account's login.
+/// An account's broker login: its token, expiry and selected account number.
 pub(crate) struct BrokerLogin {
-    /// The account it is for: another one's file is none of it.
+    /// Account name. It is authenticated with the file, so another account's file does not decrypt.
     name: String,
     path: PathBuf,
     cipher: Option<Cipher>,
-    /// How long it holds after the user has logged in, if it expires.
+    /// Time from login to expiry, if logins expire.
     pub(crate) lifetime_ms: Option<u64>,
     stored: Mutex<Option<StoredLogin>>,
-    /// Since when the broker takes it no more, in ms since 1970.
+    /// Time at which the broker first rejected the token, in Unix ms.
     revoked_at: Mutex<Option<u64>>,
-    /// Locked during each write.
+    /// Whether writes are disabled. Locked during each write.
     is_closed: Mutex<bool>,
 }
 
 impl BrokerLogin {
-    /// The login of an account, if its user has one.
+    /// Opens an account's login, loading the stored token if there is one.
     pub(crate) fn open(dir: &Path, name: &str, key: Option<&Secret>) -> Self {
         let login = Self {
             name: name.to_owned(),
@@ -85,7 +85,7 @@ impl BrokerLogin {
         login
     }
 
-    /// One that is given, and kept nowhere.
+    /// Creates an in-memory login from a given token.
     pub(crate) fn from_token(token: &str) -> Self {
         let stored = StoredLogin {
             token: token.to_owned(),
@@ -103,7 +103,7 @@ impl BrokerLogin {
         }
     }
 
-    /// The login's token. An error tells the user how to log in.
+    /// Returns the token. The error explains how to log in.
     pub(crate) fn token(&self) -> Result<String, BrokerError> {
         let stored = self.stored().as_ref().map(|stored| stored.token.clone());
         stored.ok_or_else(|| BrokerError::ActionRequired {
@@ -115,7 +115,7 @@ impl BrokerLogin {
         })
     }
 
-    /// What is said once the broker takes it no more, and why that is.
+    /// Records that the broker rejected the token, and returns the error to report.
     pub(crate) fn mark_revoked(&self, reason: &str) -> BrokerError {
         lock(&self.revoked_at).get_or_insert_with(now_ms);
         BrokerError::ActionRequired {
@@ -131,19 +131,19 @@ impl BrokerLogin {
         }
     }
 
-    /// Until when it holds at most, or since when the broker takes it no more, in ms since 1970.
+    /// Returns when the login expires or was revoked, in Unix ms.
     pub(crate) fn expires_at(&self) -> Option<u64> {
         let logged_in_at = self.stored().as_ref()?.logged_in_at;
         let expiry = self.lifetime_ms.map(|lifetime| logged_in_at + lifetime);
         expiry.into_iter().chain(*lock(&self.revoked_at)).min()
     }
 
-    /// Records that the broker has accepted it.
+    /// Records that the broker accepted the token.
     pub(crate) fn mark_valid(&self) {
         *lock(&self.revoked_at) = None;
     }
 
-    /// Keeps a new login.
+    /// Stores the token of a new login.
     pub(crate) fn store_new(&self, token: &str, now: u64) -> io::Result<()> {
         self.persist(StoredLogin {
             token: token.to_owned(),
@@ -154,7 +154,7 @@ impl BrokerLogin {
         Ok(())
     }
 
-    /// Keeps which of its accounts is meant.
+    /// Stores the selected broker account number.
     pub(crate) fn select_account(&self, number: &str) -> io::Result<()> {
         let stored = self.stored().clone();
         let stored = stored.ok_or_else(|| io::Error::other("nobody has logged in"))?;
@@ -162,7 +162,7 @@ impl BrokerLogin {
         self.persist(StoredLogin { account, ..stored })
     }
 
-    /// Keeps what renews the same login from now on, unless there is another one meanwhile.
+    /// Stores a rotated refresh token, unless a new login has replaced `old` meanwhile.
     pub(crate) fn rotate_token(&self, old: &str, new: &str) {
         let stored = self.stored().clone();
         if let Some(stored) = stored.filter(|stored| stored.token == old) {
@@ -173,19 +173,19 @@ impl BrokerLogin {
         }
     }
 
-    /// Whether a login could be kept.
+    /// Returns whether logins can be stored, which requires `token_key`.
     pub(crate) fn can_persist(&self) -> bool {
         self.cipher.is_some()
     }
 
-    /// The broker's number for the account: what was confirmed counts, and then what its user has chosen.
+    /// Returns the confirmed broker account number, or else the one that the user selected.
     pub(crate) fn account_number(&self) -> Option<String> {
         let known = self.path.parent();
         let known = known.and_then(|dir| confirmed_account_number(dir, &self.name));
         known.or_else(|| self.stored().as_ref()?.account.clone())
     }
 
-    /// Once this returns, no login or renewal that is still in flight writes the file.
+    /// Disables writes. Once this returns, no login or refresh in flight can write the file.
     pub(crate) fn close(&self) {
         *lock(&self.is_closed) = true;
     }
@@ -197,7 +197,7 @@ impl BrokerLogin {
                 "the account was changed or removed meanwhile",
             ));
         }
-        // The old one may have ended already.
+        // Update memory even if the write fails, since the old token may already be invalid.
         *self.stored() = Some(stored.clone());
         let cipher = self.cipher.as_ref();
         let cipher = cipher.ok_or_else(|| io::Error::other("there is no token_key"))?;
@@ -238,7 +238,7 @@ mod tests {
         assert_eq!(reopened.token(), Ok("nor this, ever".into()));
         assert_eq!(reopened.expires_at(), Some(SCHWAB_LOGIN_LIFETIME_MS + 7));
         assert_eq!(reopened.account_number().as_deref(), Some("22222222"));
-        // The broker may end it earlier.
+        // The broker may revoke a login early.
         reopened.store_new("new", now_ms()).unwrap();
         reopened.mark_revoked("why");
         assert!(reopened.expires_at().unwrap() <= now_ms());

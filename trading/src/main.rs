@@ -1,8 +1,8 @@
-//! `tidings-trader`: see the library.
+//! Entry point of `tidings-trader`. See the library crate for the documentation.
 
 use std::process::ExitCode;
 
-/// musl's own is slow.
+/// Replaces musl's allocator, which is slow.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

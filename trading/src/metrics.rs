@@ -1,4 +1,4 @@
-//! Metrics: how brokers answer, and how soon orders are sent.
+//! Metrics of broker requests and order latency.
 
 use std::{
     sync::{
@@ -14,7 +14,7 @@ use tidings_base::{
     prometheus::{self, MetricsPage},
 };
 
-/// Upper ends of what is told apart, in ms.
+/// Upper bounds of the latency histogram's buckets.
 const LATENCY_BUCKETS_MS: [u64; 14] = [
     5,
     10,
@@ -32,15 +32,15 @@ const LATENCY_BUCKETS_MS: [u64; 14] = [
     u64::MAX,
 ];
 
-/// All accounts together.
+/// Counters aggregated over all accounts.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     broker_responses: AtomicU64,
     broker_failures: AtomicU64,
-    /// Orders, by how long it took from the request until they were sent.
+    /// Histogram of the time from an order's submission to its first send.
     send_latency_buckets: [AtomicU64; LATENCY_BUCKETS_MS.len()],
     send_latency_sum_ms: AtomicU64,
-    /// Orders that the broker has not taken, or that could not be sent in time.
+    /// Number of orders rejected by the broker or refused before being sent.
     orders_refused: AtomicU64,
 }
 
@@ -57,7 +57,7 @@ impl Metrics {
         self.orders_refused.fetch_add(1, Relaxed);
     }
 
-    /// An order was sent for the first time.
+    /// Records the latency of an order's first send.
     pub(crate) fn record_send(&self, latency_ms: u64) {
         let at = LATENCY_BUCKETS_MS.iter().position(|end| latency_ms <= *end);
         self.send_latency_buckets[at.unwrap_or_default()].fetch_add(1, Relaxed);
@@ -68,7 +68,8 @@ impl Metrics {
         std::array::from_fn(|at| self.send_latency_buckets[at].load(Relaxed))
     }
 
-    /// Of a hundred orders, 95 were sent within this time, in ms; none, if none was sent.
+    /// Returns the upper bound of the bucket that holds the 95th percentile, or `None` if no order
+    /// was sent.
     fn latency_p95_ms(&self) -> Option<u64> {
         let counts = self.bucket_counts();
         let all: u64 = counts.iter().sum();
@@ -96,7 +97,7 @@ impl Metrics {
         })
     }
 
-    /// The same for Prometheus.
+    /// Renders the metrics in Prometheus text format.
     pub(crate) async fn render_prometheus(self: Arc<Self>) -> String {
         prometheus::page("tidings_trader_", move |page| self.write_families(page)).await
     }
@@ -121,7 +122,7 @@ impl Metrics {
             sent.cumulative
                 .push((Duration::from_millis(end), sent.count));
         }
-        // What took longer than all steps is among the count.
+        // The last bucket is `+Inf`, which the total count represents.
         sent.cumulative.pop();
         let help = "From the request for an order until it is sent.";
         page.histogram("order_seconds", help, &sent);

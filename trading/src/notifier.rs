@@ -1,4 +1,4 @@
-//! Notices for users, through the gateway: what becomes of their orders.
+//! Sends order notifications, notices and portfolios to users through the gateway.
 
 use std::{
     convert::Infallible,
@@ -23,20 +23,20 @@ use crate::{
     settings::Gateway,
 };
 
-/// From a failure to the next try, at first and at most.
+/// Initial and maximum delay of the exponential backoff between retries.
 const RETRY_BACKOFF_RANGE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(5));
-/// A notice is given up after so many tries.
+/// Number of attempts after which a notice is dropped.
 const MAX_NOTICE_ATTEMPTS: u32 = 20;
-/// Changes within this time make one portfolio.
+/// Changes within this time are combined into one portfolio update.
 const PORTFOLIO_DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// Why a request to the node failed.
+/// Error from a request to the gateway.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GatewayError {
     #[error(transparent)]
     NoResponse(#[from] TransportError),
-    /// The status and the body of its response.
+    /// Unsuccessful response, with its status and body.
     #[error("{0} {1}")]
     Status(StatusCode, String),
 }
@@ -56,10 +56,10 @@ impl Notifier {
         }
     }
 
-    /// Tells the owner of an account all that happens, until the disk fails.
+    /// Delivers all of an account's notifications until a journal write fails.
     pub(crate) async fn run(&self, worker: &AccountWorker) -> JournalWriteError {
         let traded = Notify::new();
-        // What happened while nobody told.
+        // Send an initial portfolio, to cover changes made while the trader was down.
         traded.notify_one();
         tokio::select! {
             error = self.notify_order_events(worker, &traded) => error,
@@ -69,7 +69,7 @@ impl Notifier {
         }
     }
 
-    /// Each of the news, in order, until the gateway has it.
+    /// Delivers order notifications in order, retrying each until the gateway accepts it.
     async fn notify_order_events(
         &self,
         worker: &AccountWorker,
@@ -83,7 +83,7 @@ impl Notifier {
             if matches!(notification.kind, NotificationKind::Unprotected(_))
                 && !holds_position(worker, &order).await
             {
-                // They were sold elsewhere.
+                // The shares were sold externally.
                 if let Err(error) = worker.mark_notified(notification).await {
                     return error;
                 }
@@ -92,7 +92,8 @@ impl Notifier {
             let (route, body) = notification_body(&notification, &order);
             self.discord
                 .enqueue(&discord_message(worker, &notification, &order));
-            // Backends that share a node must not share ids.
+            // Include the creation time, so that traders sharing a gateway do not share idempotency
+            // keys.
             let id = json!(format!("{}:{}", order.created_at, notification.id));
             self.send_with_retry(worker, route, &id, &body).await;
             traded.notify_one();
@@ -102,7 +103,7 @@ impl Notifier {
         }
     }
 
-    /// Each trade that was made elsewhere.
+    /// Delivers a notification for each external trade.
     async fn notify_external_trades(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
             let trade = worker.next_external_trade().await;
@@ -119,7 +120,7 @@ impl Notifier {
         }
     }
 
-    /// What else a user should know. It is not worth more than a few tries.
+    /// Delivers notices, with a limited number of attempts each.
     async fn send_notices(&self, worker: &AccountWorker) -> Infallible {
         loop {
             let notice = worker.next_notice().await;
@@ -137,7 +138,7 @@ impl Notifier {
                 let id = format!("{}:{}", notice.at, notice.id);
                 match self.post_to_user(worker, "notices", Some(&id), &body).await {
                     Ok(()) => break,
-                    // A node of before knows no notices.
+                    // Older gateways lack this route.
                     Err(GatewayError::Status(StatusCode::NOT_FOUND, _)) => break,
                     Err(_) => tokio::time::sleep(RETRY_BACKOFF_RANGE.1).await,
                 }
@@ -145,7 +146,7 @@ impl Notifier {
         }
     }
 
-    /// Says something until the gateway has it.
+    /// Posts with exponential backoff until the gateway accepts the request.
     async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &Value, body: &Value) {
         let mut backoff = RETRY_BACKOFF_RANGE.0;
         while let Err(reason) = self.post_to_user(worker, route, id.as_str(), body).await {
@@ -156,13 +157,13 @@ impl Notifier {
         worker.set_notify_error(None);
     }
 
-    /// The newest portfolio, after each trade, and now and then as prices move.
+    /// Sends the portfolio after each trade, and periodically as prices move.
     async fn sync_portfolio(&self, worker: &AccountWorker, traded: &Notify) -> Infallible {
         loop {
             let _ = timeout(worker.account.portfolio_interval, traded.notified()).await;
             tokio::time::sleep(PORTFOLIO_DEBOUNCE).await;
             if worker.status() != AccountStatus::Confirmed {
-                // It may be somebody else's.
+                // The portfolio may belong to another account.
                 traded.notify_one();
                 continue;
             }
@@ -193,8 +194,7 @@ impl Notifier {
         self.request(Method::POST, &path, id, body).await.map(drop)
     }
 
-    /// Says how this program does, for the node's admin page.
-    /// Gives what the node says to that.
+    /// Sends the trader's status for the gateway's admin page, and returns the response.
     pub(crate) async fn put_status_report(
         &self,
         name: &str,
@@ -227,13 +227,13 @@ impl Notifier {
     }
 }
 
-/// Whether the account holds shares that an order is about, as far as the broker says.
+/// Returns whether the account holds the order's stock. Assumes so if the broker does not respond.
 async fn holds_position(worker: &AccountWorker, order: &Order) -> bool {
     let funds = worker.account_snapshot().await;
     !funds.is_ok_and(|funds| held_quantity(&funds.positions, &order.request.symbol, None).is_zero())
 }
 
-/// The same for people who watch over it.
+/// Formats a notification for operators on Discord.
 fn discord_message(
     worker: &AccountWorker,
     notification: &OrderNotification,
@@ -257,7 +257,7 @@ fn discord_message(
     format!("{}: {summary} ({})", worker.name, order.id)
 }
 
-/// What is said of something that happened, and the route that it takes.
+/// Returns the gateway route and JSON body for a notification.
 fn notification_body(notification: &OrderNotification, order: &Order) -> (&'static str, Value) {
     let mut notification_body = json!({
         "tradeId": notification.id,
@@ -299,7 +299,7 @@ fn notification_body(notification: &OrderNotification, order: &Order) -> (&'stat
     }
 }
 
-/// What is said of a trade that was made elsewhere.
+/// Returns the JSON body for an external trade.
 fn external_trade_body(trade: &ExternalTrade) -> Value {
     let price = trade.cost.checked_div(trade.quantity);
     let mut body = json!({
@@ -317,7 +317,7 @@ fn external_trade_body(trade: &ExternalTrade) -> Value {
     body
 }
 
-/// An account, as dashboards have it. What the broker does not say is null, and not 0.
+/// Renders an account's portfolio. Values that the broker did not report are `null`, not 0.
 pub(crate) fn portfolio_json(funds: &AccountSnapshot) -> Value {
     let known = |number, is_missing: bool| (!is_missing).then(|| decimal_to_json(number));
     let position = |held: &Position| {

@@ -1,4 +1,5 @@
-//! OAuth logins: users log in at their broker, and come back with a code that is traded for tokens.
+//! OAuth authorization code flow: users log in at their broker, and the returned code is exchanged
+//! for tokens.
 
 use std::{
     collections::BTreeMap,
@@ -22,24 +23,24 @@ mod provider;
 
 pub(crate) use provider::Provider;
 
-/// How long a user may take.
+/// Time that a user has to complete a login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// What an account needs to log in.
+/// OAuth configuration and login of one account.
 #[derive(Clone)]
 pub(crate) struct OAuthAccount {
     pub(crate) provider: Provider,
     pub(crate) login: Arc<BrokerLogin>,
     pub(crate) credentials: Credentials,
-    /// Where the broker's API begins.
+    /// Base URL of the broker's API.
     pub(crate) url: String,
-    /// Where the broker sends the user back to.
+    /// Redirect URL to which the broker sends the user.
     pub(crate) redirect: String,
-    /// The broker's number for the account, if the settings say it.
+    /// Broker account number from the settings, if any.
     pub(crate) number: Option<String>,
 }
 
-/// Why there is no login.
+/// Error from starting or finishing a login.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoginError {
     #[error(
@@ -60,36 +61,36 @@ pub(crate) enum LoginError {
     Disk(#[from] std::io::Error),
 }
 
-/// Somebody who is about to log in.
+/// A login that has been started but not finished.
 #[derive(Clone, Debug)]
 struct PendingLogin {
     account: String,
     expires_at: Instant,
-    /// The accounts at the broker among which the user is still to choose.
+    /// Broker accounts from which the user still has to choose.
     choices: Vec<String>,
 }
 
-/// Who is about to log in, by the word that comes back from the broker; each counts once.
+/// Pending logins, keyed by their single-use OAuth `state`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingLogins(Arc<Mutex<BTreeMap<String, PendingLogin>>>);
 
 impl PendingLogins {
-    /// Voids the logins that were begun for an account.
+    /// Cancels an account's pending logins.
     pub(crate) fn cancel(&self, account: &str) {
         lock(&self.0).retain(|_, pending| pending.account != account);
     }
 }
 
-/// What came of a login.
+/// Result of a successful login.
 #[derive(Debug)]
 pub(crate) struct LoginOutcome {
-    /// The account that it is for.
+    /// Account name.
     pub(crate) account: String,
-    /// If not empty, nothing is traded before the user has chosen one of these.
+    /// Broker accounts to choose from. If not empty, nothing is traded until the user chooses.
     pub(crate) choices: Vec<String>,
 }
 
-/// All accounts whose users log in, and who is about to.
+/// Runs the OAuth flow for all accounts that use it.
 pub(crate) struct OAuth {
     client: HttpClient,
     oauth_accounts: BTreeMap<String, OAuthAccount>,
@@ -97,7 +98,7 @@ pub(crate) struct OAuth {
 }
 
 impl OAuth {
-    /// `begun` are those who have begun before the settings were read anew.
+    /// Creates the flow. `pending` carries over logins started before a settings reload.
     pub(crate) fn new(
         client: HttpClient,
         oauth_accounts: BTreeMap<String, OAuthAccount>,
@@ -110,7 +111,7 @@ impl OAuth {
         }
     }
 
-    /// Where the user of an account logs in.
+    /// Starts a login, and returns the URL that the user must open.
     pub(crate) fn start_login(&self, account: &str) -> Result<String, LoginError> {
         let oauth_account = self.oauth_accounts.get(account);
         let oauth_account =
@@ -118,13 +119,13 @@ impl OAuth {
         if !oauth_account.login.can_persist() {
             return Err(LoginError::NoTokenKey);
         }
-        // Whoever could guess it could connect an account of their own.
+        // The state must be unguessable, or an attacker could connect their own broker account.
         let state = Uuid::from_bytes(random::bytes()).simple().to_string();
         self.add_pending(&state, account, vec![]);
         Ok(oauth_account.authorize_url(&state))
     }
 
-    /// Who comes back with this word, if anybody may.
+    /// Returns the unexpired pending login for `state`.
     fn pending_login(&self, state: &str) -> Option<PendingLogin> {
         let pending = self.pending();
         let pending = pending.get(state);
@@ -133,7 +134,8 @@ impl OAuth {
             .cloned()
     }
 
-    /// Takes in with what the user has come back, or which account the user has chosen then.
+    /// Finishes a login with the broker's code, or with the account number that the user then
+    /// chose.
     pub(crate) async fn finish_login(
         &self,
         state: &str,
@@ -152,13 +154,13 @@ impl OAuth {
         }
         let code = code.map_err(|reason| LoginError::Rejected(reason.to_owned()))?;
         let grant = oauth_account.redeem_code(&self.client, code).await?;
-        // The account stays the one that it was.
+        // A new login must not switch to a different broker account.
         let known = oauth_account
             .number
             .clone()
             .or_else(|| oauth_account.login.account_number());
         let found = match grant.accounts {
-            // It is asked for again before anything is traded.
+            // The accounts are fetched again before anything is traded.
             Err(_) if known.is_none() => vec![],
             found => found?,
         };
@@ -178,7 +180,7 @@ impl OAuth {
         }
     }
 
-    /// Takes in which of the login's accounts is meant; if nobody has said it, that is waited for.
+    /// Stores the chosen broker account, or keeps the login pending until one is chosen.
     fn select_account(
         &self,
         state: &str,
@@ -214,7 +216,7 @@ impl OAuth {
         pending.insert(state.to_owned(), new);
     }
 
-    /// Until when the login of an account holds, or since when it does not, in ms since 1970.
+    /// Returns when an account's login expires or was revoked, in Unix ms.
     pub(crate) fn login_expires_at(&self, account: &str) -> Option<u64> {
         self.oauth_accounts.get(account)?.login.expires_at()
     }

@@ -1,7 +1,9 @@
-//! PURE: one order: what was wanted, what is known of it, and what is to be done next.
+//! PURE: the state machine of one order: its request, what the broker has reported, and its next
+//! action.
 //!
-//! An order is what its events make of it. Each event is on the disk before anything follows from it, so
-//! a restart knows what was known. That a request has no answer says nothing about the order.
+//! An order's state is derived from its events. Each event is journaled before anything acts on it,
+//! so replay restores the state after a restart. A missing response says nothing about whether the
+//! broker has the order.
 
 use rust_decimal::Decimal;
 
@@ -23,76 +25,76 @@ pub(crate) use schedule::MAX_IN_FLIGHT_MS;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Order {
     pub(crate) id: String,
-    /// Whether it is an exit of another one. The broker made it: it ends it, and changes its quantity.
+    /// Whether this is an exit of another order. The broker creates, cancels and resizes exits.
     pub(crate) is_leg: bool,
-    /// What its broker can do.
     pub(crate) capabilities: BrokerCapabilities,
-    /// The order at the broker that it is, as a person says.
+    /// Broker id assigned by manual resolution.
     pub(crate) resolved_broker_id: Option<String>,
     pub(crate) request: OrderRequest,
-    /// What was wanted at first, if something else was put in its place.
+    /// The request as first submitted, if the order has changed since.
     original_request: Option<Box<OrderRequest>>,
-    /// What is wanted in its place, and since when.
+    /// Requested replacement that has not taken effect yet.
     pub(crate) pending_replace: Option<ReplaceRequest>,
     replace_requested_at: u64,
-    /// Whether the broker was asked to end it for that: then there is no way back.
+    /// Whether a cancel was sent in order to replace the order. From then on the replacement cannot
+    /// be abandoned.
     is_canceling_for_replace: bool,
-    /// Why the broker has not changed it in place.
+    /// Reason why the broker rejected an in-place modification.
     modify_error: Option<String>,
-    /// The orders at the broker that it has been before.
+    /// Earlier broker orders that were replaced on behalf of this order, oldest first.
     predecessors: Vec<Predecessor>,
-    /// For how much the one was sent that it is now.
+    /// Quantity of the current broker order, once sent.
     sent_quantity: Option<Decimal>,
     pub(crate) state: OrderState,
     pub(crate) filled: Decimal,
     pub(crate) cost: Decimal,
-    /// The last that the broker said.
+    /// Latest report from the broker.
     pub(crate) last_report: Option<OrderReport>,
-    /// Why it failed.
+    /// Reason for the order's failure, or for needing review.
     pub(crate) reason: Option<String>,
     pub(crate) cancel_requested: bool,
     pub(crate) created_at: u64,
     pub(crate) updated_at: u64,
-    /// How often it was sent, and when at last.
+    /// Number of times that the current broker order was sent.
     send_count: u32,
     pub(crate) sent_at: u64,
-    /// How often it could not be sent, and why at last.
+    /// Number of send attempts that never reached the broker.
     unsent_count: u32,
     delay_reason: Option<String>,
-    /// When the broker said that it has ended. A fill may still come.
+    /// Time at which the broker reported the order as ended. A late fill may still follow.
     ended_at: Option<u64>,
-    /// What is not kept: when the broker was last asked, and how often; when it was asked to cancel, and whether
-    /// that was looked at; since when it says that there is no such order.
+    /// Time of the last broker request for this order. This and the next four fields schedule polls
+    /// and cancels, and are not persisted.
     polled_at: u64,
     poll_count: u32,
     cancel_sent_at: u64,
     needs_poll: bool,
     missing_since: Option<u64>,
-    /// When it was last compared with what the account holds, and whether that allows it.
+    /// Time of the last cover check, whose result is `is_covered`.
     cover_checked_at: u64,
     is_covered: bool,
-    /// When it was given up.
+    /// Time at which the order was declared not placed.
     abandoned_at: u64,
-    /// Since when it is asked whether there is something that it should guard, and when it was asked last.
+    /// Times of the first and the latest position check for this lost stop.
     pub(crate) unprotected_checks: Option<(u64, u64)>,
-    /// Why the broker rejected a request that was not the first.
+    /// Rejection of a resend. An earlier send may still have been accepted.
     resend_rejection: Option<String>,
-    /// When the broker last said that it has it.
+    /// Time at which the broker last confirmed that it has the order.
     confirmed_at: u64,
-    /// Since when the broker says less, or something else, than it had said of fills.
+    /// Fill totals that contradict earlier reports, and when they were first reported.
     pending_correction: Option<(u64, FillTotals)>,
-    /// How often it was corrected.
+    /// Number of fill corrections applied.
     correction_count: u32,
-    /// Whether its user was told that it leaves a position without a stop.
+    /// Whether the user was notified that this order left a position without a stop.
     pub(crate) unprotected_notified: bool,
 }
 
-/// What a broker can do with orders.
+/// Broker features that affect order handling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BrokerCapabilities {
-    /// It takes the same order again as the same: if not, it is sent once.
+    /// Whether the broker deduplicates orders by client id. If not, an order is sent only once.
     pub(crate) has_idempotent_orders: bool,
-    /// It opens short positions where more is sold than held.
+    /// Whether selling more than is held opens a short position.
     pub(crate) allows_short_sales: bool,
 }
 
@@ -116,27 +118,27 @@ impl Order {
         }
     }
 
-    /// Its name at the broker. Another order in its place has another one.
+    /// Returns the client order id used at the broker. Each replacement gets a new one.
     pub(crate) fn client_id(&self) -> String {
         match self.predecessors.len() {
             0 => self.id.clone(),
-            // No id has a slash.
+            // Order ids cannot contain a slash, so this cannot collide.
             before => format!("{}/{}", self.id, before + 1),
         }
     }
 
-    /// The same of the stop that goes with it, where the broker wants a name for that.
+    /// Returns the client id of the OCO stop leg, for brokers that require one.
     pub(crate) fn oco_stop_client_id(&self) -> String {
         format!("{}.loss", self.client_id())
     }
 
-    /// For how much it is at the broker, or is to be sent: without what others have filled that it was before.
+    /// Returns the quantity of the current broker order, which excludes its predecessors' fills.
     pub(crate) fn quantity(&self) -> Decimal {
         let remaining = || self.request.quantity - self.predecessor_fills().quantity;
         self.sent_quantity.unwrap_or_else(remaining)
     }
 
-    /// The same of what is wanted in its place.
+    /// Returns the quantity for the pending replacement, which excludes the predecessors' fills.
     pub(crate) fn replacement_quantity(&self) -> Decimal {
         let pending_replace = self.pending_replace.as_ref();
         pending_replace.map_or(self.request.quantity, |pending_replace| {
@@ -144,12 +146,12 @@ impl Order {
         }) - self.predecessor_fills().quantity
     }
 
-    /// What of it may still be filled.
+    /// Returns the quantity that is not filled yet.
     pub(crate) fn remaining_quantity(&self) -> Decimal {
         (self.request.quantity - self.filled).max(Decimal::ZERO)
     }
 
-    /// All orders at the broker that it is or has been, with its exits.
+    /// Returns the broker ids of the order, its predecessors and its exits.
     pub(crate) fn broker_ids(&self) -> impl Iterator<Item = &str> {
         let report = self
             .last_report
@@ -162,17 +164,17 @@ impl Order {
         before.chain(report.map(|report| &*report.id))
     }
 
-    /// What was asked for under this id.
+    /// Returns the request as first submitted.
     pub(crate) fn original_request(&self) -> &OrderRequest {
         self.original_request.as_deref().unwrap_or(&self.request)
     }
 
-    /// Whether other orders close what it opens or holds.
+    /// Returns whether this is a bracket or OCO order.
     pub(crate) fn has_exits(&self) -> bool {
         self.request.exits.is_some() || self.request.oco_stop.is_some()
     }
 
-    /// Takes in what the exit of this name is like.
+    /// Updates the prices of the exit called `name` (`profit` or `loss`).
     pub(crate) fn set_exit(&mut self, name: &str, kind: OrderType) {
         let mut request = self.request.clone();
         match (&mut request.exits, &mut request.oco_stop) {
@@ -187,7 +189,8 @@ impl Order {
         }
     }
 
-    /// The exits of this order, as orders; what the broker says of them is in `legs` of its views.
+    /// Creates an `Order` for each exit. Their reports arrive in the `legs` of this order's
+    /// reports.
     pub(crate) fn exit_orders(&self, at: u64) -> Vec<Self> {
         let exit_side = self.request.side.opposite();
         let exit_orders = self.request.exits;
@@ -225,7 +228,7 @@ impl Order {
             .collect()
     }
 
-    /// Why nothing else can be put in its place, if that is so.
+    /// Returns why the order cannot be replaced with `terms`, if it cannot.
     pub(crate) fn replace_blocker(&self, terms: &ReplaceRequest) -> Option<&'static str> {
         let changes_quantity = terms.quantity != self.request.quantity;
         let other = self.last_report.iter().flat_map(|report| &report.legs);
@@ -247,7 +250,8 @@ impl Order {
         }
     }
 
-    /// Whether it asks for the same as another one, so that a broker without names cannot tell them apart.
+    /// Returns whether two orders have the same terms, so that a broker without client ids cannot
+    /// tell them apart.
     pub(crate) fn is_indistinguishable_from(&self, other: &Self) -> bool {
         let key = |order: &Self| {
             let request = &order.request;
@@ -256,7 +260,7 @@ impl Order {
         self.request.symbol == other.request.symbol && key(self) == key(other)
     }
 
-    /// Whether these terms are those that it has, or is to have.
+    /// Returns whether `terms` equal the pending replacement or, without one, the current terms.
     pub(crate) fn already_targets(&self, terms: &ReplaceRequest) -> bool {
         let current = (self.request.kind, self.request.quantity);
         let target = self.pending_replace.as_ref();
@@ -264,8 +268,9 @@ impl Order {
         target == (terms.kind, terms.quantity)
     }
 
-    /// Whether it must be compared with what is held before it is sent: a sale closes that only, unless its user says
-    /// otherwise. One with exits opens a position. Who replaces an order has been compared before.
+    /// Returns whether the order needs a cover check before it is sent. That applies to close-only
+    /// orders at brokers that allow short sales. A replacement is exempt unless it is larger than
+    /// its predecessor.
     pub(crate) fn needs_cover_check(&self) -> bool {
         let is_larger = |predecessor: &Predecessor| {
             self.quantity() > predecessor.quantity - predecessor.report.filled
@@ -274,24 +279,24 @@ impl Order {
         self.capabilities.allows_short_sales && is_new && self.request.only_closes()
     }
 
-    /// Whether it cannot open a position.
+    /// Returns whether the order cannot open a position.
     pub(crate) fn only_closes(&self) -> bool {
         self.is_leg || self.request.only_closes()
     }
 
-    /// When the broker said that it has ended.
+    /// Returns when the broker reported the order as ended.
     pub(crate) fn ended_at(&self) -> Option<u64> {
         self.ended_at
     }
 
-    /// Since when it is to take the place of another one.
+    /// Returns when the latest predecessor ended, if there is one.
     pub(crate) fn replaced_at(&self) -> Option<u64> {
         self.predecessors
             .last()
             .map(|predecessor| predecessor.ended_at)
     }
 
-    /// Why it is not done in time, with what has kept it.
+    /// Appends the cause of the delay, if known, to a missed-deadline message.
     pub(crate) fn with_delay_reason(&self, reason: &str) -> String {
         let cause = match self.state {
             OrderState::Working => self.modify_error.as_ref(),
@@ -300,12 +305,14 @@ impl Order {
         cause.map_or_else(|| reason.to_owned(), |cause| format!("{reason}: {cause}"))
     }
 
-    /// Whether its end is wanted only for another one in its place, and the broker was not asked for it yet.
+    /// Returns whether the order must be canceled for a replacement, and that cancel has not
+    /// started.
     pub(crate) fn needs_cancel_for_replace(&self) -> bool {
         self.pending_replace.is_some() && !self.cancel_requested && !self.is_canceling_for_replace
     }
 
-    /// Whether it has ended at the broker for another pair, and the stop that goes with it has not.
+    /// Returns whether an OCO order being replaced has had its take-profit canceled but not yet its
+    /// stop.
     pub(crate) fn awaits_oco_stop_cancel(&self) -> bool {
         let is_canceled = |report: &OrderReport| report.status == BrokerStatus::Canceled;
         self.is_canceling_for_replace
@@ -313,22 +320,23 @@ impl Order {
             && self.last_report.as_ref().is_some_and(is_canceled)
     }
 
-    /// Whether it stops the loss of a position.
+    /// Returns whether this order is a stop that protects a position.
     fn is_protective_stop(&self) -> bool {
         self.request.kind.is_stop() && self.request.exits.is_none()
     }
 
-    /// The same of it and the stop that goes with it.
+    /// Returns whether this order or its OCO leg is a protective stop.
     fn has_protective_stop(&self) -> bool {
         self.is_protective_stop() || self.request.oco_stop.is_some()
     }
 
-    /// All that is filled, if the broker's view is right.
+    /// Returns the fills of the predecessors plus those in `report`.
     fn total_fills(&self, report: &OrderReport) -> FillTotals {
         self.predecessor_fills() + report.fills()
     }
 
-    /// Says how much is filled, and is never the same again.
+    /// Returns the unique suffix of a fill notification's id: the cumulative quantity and the
+    /// correction count.
     fn fill_key(&self) -> String {
         match self.correction_count {
             0 => self.filled.normalize().to_string(),
@@ -351,7 +359,7 @@ impl Order {
         }
     }
 
-    /// Is wanted as this from now on.
+    /// Makes `terms` the order's current terms.
     fn adopt_terms(&mut self, terms: &ReplaceRequest) {
         self.original_request
             .get_or_insert_with(|| self.request.clone().into());
@@ -363,15 +371,15 @@ impl Order {
         };
     }
 
-    /// The same kind of order with other prices, which the broker can put in the place of the old ones. What is filled
-    /// in part it may trade twice.
+    /// Returns whether the broker can apply `terms` in place. Only prices may change, and only on
+    /// an unfilled order, since a partly filled one could trade twice.
     fn is_modifiable_in_place(&self, terms: &ReplaceRequest) -> bool {
         let is_same = terms.quantity == self.request.quantity
             && terms.kind.name() == self.request.kind.name()
             && self.quantity() == self.request.quantity;
         let closes = self.request.side == Side::Sell && self.is_protective_stop();
         let is_safe = self.is_leg || self.request.oco_stop.is_some() || closes;
-        // How far a price may go is not in the broker's views.
+        // Reports do not include a trailing offset, so its modification could not be verified.
         let is_verifiable = terms.kind.trail().is_none();
         is_same && is_verifiable && is_safe && self.filled.is_zero()
     }
@@ -379,8 +387,9 @@ impl Order {
 
 const CENT: Decimal = Decimal::from_parts(1, 0, 0, false, 2);
 
-/// What a part of an order has cost: the difference between two sums, unless these are reckoned from averages that
-/// have been rounded. Then it may be far from any price of that day, and the average is nearer.
+/// Returns the cost of the shares filled between two totals. If the totals derive from rounded
+/// average prices, their difference can be far from any real price, and the average price is used
+/// instead.
 fn incremental_cost(before: FillTotals, after: FillTotals, is_average: bool) -> Decimal {
     let (quantity, cost) = (after.quantity - before.quantity, after.cost - before.cost);
     if !is_average || before.quantity.is_zero() || quantity.is_zero() {

@@ -1,4 +1,4 @@
-//! PURE: orders and their events in JSON, as answers have them.
+//! PURE: renders orders and their events as JSON for API responses.
 
 use rust_decimal::Decimal;
 use serde_json::{Value, json};
@@ -49,7 +49,7 @@ pub(crate) fn render_order(account: &str, order: &Order) -> Value {
     })
 }
 
-/// How far an order has come, in words for people. Programs go by `state`.
+/// Returns a human-readable description of an order's state. Programs should use `state`.
 fn state_text(order: &Order) -> &'static str {
     match order.state {
         OrderState::Queued => "waits to be sent",
@@ -70,7 +70,7 @@ fn state_text(order: &Order) -> &'static str {
     }
 }
 
-/// An order that was made elsewhere.
+/// Renders an order that was placed outside the trader.
 pub(crate) fn external_order(account: &str, listed: &ListedOrder) -> Value {
     let report = &listed.report;
     let price = (!report.filled.is_zero()).then(|| (report.cost / report.filled).round_dp(6));
@@ -81,7 +81,7 @@ pub(crate) fn external_order(account: &str, listed: &ListedOrder) -> Value {
         "symbol": listed.symbol,
         "side": listed.side,
         "type": listed.kind,
-        // An order for a sum of money has no quantity.
+        // A notional order has no quantity.
         "quantity": listed.notional.is_none().then(|| decimal_to_json(listed.quantity)),
         "money": listed.notional.map(decimal_to_json),
         "limitPrice": listed.limit.map(decimal_to_json),
@@ -97,7 +97,7 @@ pub(crate) fn external_order(account: &str, listed: &ListedOrder) -> Value {
     order
 }
 
-/// Something that happened, with what proves it.
+/// Renders a journal event with a description of its evidence.
 pub(crate) fn event(record: &JournalRecord) -> Value {
     let entry = |name, proof: &str| (name, proof.to_owned());
     let (name, proof) = match &record.event {
@@ -171,7 +171,7 @@ pub(crate) fn render_state(state: OrderState) -> Value {
     serde_json::to_value(state).unwrap_or_default()
 }
 
-/// A time in ms since 1970, for people; as text, later times come later.
+/// Formats Unix ms as a fixed-width RFC 3339 timestamp, which sorts chronologically.
 pub(crate) fn format_timestamp(ms: u64) -> String {
     let at = timestamp::from_ms(ms);
     let (hour, minute, second, ms) = at.time().as_hms_milli();

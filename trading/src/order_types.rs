@@ -1,60 +1,58 @@
-//! PURE: side, type, price and duration of an order.
+//! PURE: basic order attributes: side, type, prices and time in force.
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 
-/// Which way.
+/// Side of an order.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Side {
-    /// Shares for money.
     #[default]
     Buy,
-    /// Money for shares.
     Sell,
 }
 
-/// At which price.
+/// Order type, with its prices.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OrderType {
-    /// At any.
+    /// Executes at any price.
     #[default]
     Market,
-    /// At this one or a better one.
+    /// Executes at the limit price or better.
     Limit {
-        /// The worst.
+        /// Limit price.
         limit: Decimal,
     },
-    /// At any, once this one is reached.
+    /// Becomes a market order when the stop price is reached.
     Stop {
-        /// The one that is waited for.
+        /// Trigger price.
         stop: Decimal,
     },
-    /// With a limit, once a price is reached.
+    /// Becomes a limit order when the stop price is reached.
     StopLimit {
-        /// The one that is waited for.
+        /// Trigger price.
         stop: Decimal,
-        /// The worst.
+        /// Limit price.
         limit: Decimal,
     },
-    /// At any, once the price has gone so far from the best one since then.
+    /// Becomes a market order when the price moves by the offset from its best since placement.
     #[serde(rename = "trail")]
     TrailingStop(TrailOffset),
 }
 
-/// How far a price may go from its best one.
+/// Distance of a trailing stop from the best price.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum TrailOffset {
-    /// In money, for each share.
+    /// Dollars per share.
     Amount(Decimal),
-    /// Of the best price, in hundredths.
+    /// Percent of the best price.
     Percent(Decimal),
 }
 
 impl TrailOffset {
-    /// The number, whatever it counts.
+    /// Returns the offset without its unit.
     pub(crate) fn value(self) -> Decimal {
         match self {
             Self::Amount(value) | Self::Percent(value) => value,
@@ -62,37 +60,37 @@ impl TrailOffset {
     }
 }
 
-/// How long it holds.
+/// Time for which an order stays active.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) enum TimeInForce {
-    /// Until the exchange closes.
+    /// Expires at the market close.
     #[default]
     #[serde(rename = "day")]
     Day,
-    /// Until somebody cancels it.
+    /// Stays active until canceled.
     #[serde(rename = "gtc")]
     GoodTillCanceled,
-    /// What cannot be filled at once is canceled.
+    /// Any quantity that cannot fill immediately is canceled.
     #[serde(rename = "ioc")]
     ImmediateOrCancel,
-    /// All at once, or nothing.
+    /// Fills immediately and completely, or not at all.
     #[serde(rename = "fok")]
     FillOrKill,
 }
 
-/// The orders that close again the position that another one opens; one ends the other.
+/// The two exits of a bracket order, which close the position that it opens. One cancels the other.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct BracketExits {
-    /// Takes the profit: a limit.
+    /// Limit order that takes the profit.
     #[serde(rename = "profit")]
     pub(crate) take_profit: OrderType,
-    /// Stops the loss.
+    /// Stop or stop-limit order that caps the loss.
     #[serde(rename = "loss")]
     pub(crate) stop_loss: OrderType,
 }
 
 impl Side {
-    /// Reads a side as any broker writes it: `buy`, `B`, `BUY_TO_COVER`, `sell_short`.
+    /// Parses a side in any broker's spelling: `buy`, `B`, `BUY_TO_COVER`, `sell_short`.
     pub(crate) fn from_broker(text: &str) -> Option<Self> {
         match text.chars().next()?.to_ascii_lowercase() {
             'b' => Some(Self::Buy),
@@ -101,7 +99,7 @@ impl Side {
         }
     }
 
-    /// The one that undoes it.
+    /// Returns the opposite side.
     pub(crate) fn opposite(self) -> Self {
         match self {
             Self::Buy => Self::Sell,
@@ -109,7 +107,8 @@ impl Side {
         }
     }
 
-    /// What holds the position that an order on this side closes: shares, or a debt of shares.
+    /// Returns the sign of the position that this side closes: 1 (long) for a sale, -1 (short) for
+    /// a purchase.
     pub(crate) fn closed_position_sign(self) -> Decimal {
         match self {
             Self::Buy => Decimal::NEGATIVE_ONE,
@@ -117,7 +116,7 @@ impl Side {
         }
     }
 
-    /// As the brokers write it.
+    /// Returns the name used in APIs.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Buy => "buy",
@@ -126,20 +125,20 @@ impl Side {
     }
 }
 
-/// A limit at this price.
+/// Returns a limit order type with this price.
 pub(crate) fn limit_at(price: impl Into<Decimal>) -> OrderType {
     let limit = price.into();
     OrderType::Limit { limit }
 }
 
-/// A stop at this price.
+/// Returns a stop order type with this price.
 pub(crate) fn stop_at(price: impl Into<Decimal>) -> OrderType {
     let stop = price.into();
     OrderType::Stop { stop }
 }
 
 impl OrderType {
-    /// As the brokers write it.
+    /// Returns the name used in APIs.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Market => "market",
@@ -150,7 +149,7 @@ impl OrderType {
         }
     }
 
-    /// The worst price, if there is one.
+    /// Returns the limit price, if any.
     pub(crate) fn limit(self) -> Option<Decimal> {
         match self {
             Self::Limit { limit } | Self::StopLimit { limit, .. } => Some(limit),
@@ -158,7 +157,7 @@ impl OrderType {
         }
     }
 
-    /// The price that is waited for, if there is one.
+    /// Returns the stop price, if any.
     pub(crate) fn stop(self) -> Option<Decimal> {
         match self {
             Self::Stop { stop } | Self::StopLimit { stop, .. } => Some(stop),
@@ -166,7 +165,7 @@ impl OrderType {
         }
     }
 
-    /// How far the price may go, if that is what is waited for.
+    /// Returns the offset of a trailing stop.
     pub(crate) fn trail(self) -> Option<TrailOffset> {
         match self {
             Self::TrailingStop(trail) => Some(trail),
@@ -174,7 +173,7 @@ impl OrderType {
         }
     }
 
-    /// Whether it waits for the price to get worse: so losses are stopped.
+    /// Returns whether this is a stop, stop-limit or trailing stop.
     pub(crate) fn is_stop(self) -> bool {
         matches!(
             self,
@@ -182,7 +181,7 @@ impl OrderType {
         )
     }
 
-    /// The same with other prices, where it has such.
+    /// Returns the same type with new prices. Prices that the type does not use are ignored.
     pub(crate) fn with_prices(self, new_stop: Option<Decimal>, new_limit: Option<Decimal>) -> Self {
         match self {
             Self::Market | Self::TrailingStop(_) => self,
@@ -201,7 +200,7 @@ impl OrderType {
 }
 
 impl TimeInForce {
-    /// As the brokers write it.
+    /// Returns the name used in APIs.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Day => "day",

@@ -1,4 +1,4 @@
-//! The executor: journal, desks, users that are told, and the API.
+//! The `serve` command: opens the journal and runs the account workers, notifications and the API.
 
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -29,41 +29,42 @@ mod supervisor;
 pub(crate) use connect::build_broker;
 pub(crate) use reload::ReloadRequest;
 
-/// Changes of accounts that wait for the one under way. Further requests wait for a place.
+/// Capacity of the queue of account changes. Further requests wait for space.
 const MAX_QUEUED_ACCOUNT_COMMANDS: usize = 64;
-/// Reloads that wait for the one under way; more are refused.
+/// Capacity of the queue of reloads. Further requests are rejected.
 const MAX_QUEUED_RELOADS: usize = 8;
-/// How long an order that has ended is kept at hand.
+/// Time for which a finished order stays in the journal and in memory.
 const ARCHIVE_AFTER: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// How often old orders are looked for, and how many are worth the work.
+/// Interval between checks for journal compaction, and the minimum number of old orders that
+/// triggers one.
 const COMPACTION_INTERVAL_AND_MIN_ORDERS: (Duration, usize) = (Duration::from_secs(3_600), 1_000);
 
-/// Why the executor does not run.
+/// Error that prevents the trader from starting or continuing.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServeError {
-    /// The settings cannot be used.
+    /// The settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// The journal cannot be read.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The files of an account cannot be read.
+    /// An account's files cannot be read.
     #[error("failed to open account {0}: {1}")]
     Account(String, io::Error),
-    /// Nobody could ask it.
+    /// The API address cannot be bound.
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, io::Error),
-    /// It would end where it is to read its settings anew.
+    /// The SIGHUP handler cannot be installed, so a reload would kill the process.
     #[error("signals cannot be received: {0}")]
     Signal(io::Error),
-    /// What happens can no longer be kept.
+    /// A journal write failed.
     #[error(
         "orders cannot be written to the disk; what was not sent will be looked at after the next start"
     )]
     Disk,
 }
 
-/// Carries out orders until something makes that impossible; gives the API's address to `announce`.
+/// Runs the trader until a fatal error. Calls `announce` with the API's address once it is ready.
 pub(crate) async fn serve(
     path: &Path,
     announce: impl FnOnce(SocketAddr),
@@ -75,7 +76,7 @@ pub(crate) async fn serve(
     let listener = TcpListener::bind(listen).await;
     let listener = listener.map_err(|error| ServeError::Listen(listen, error))?;
     let listen = listener.local_addr().unwrap_or(listen);
-    // Who asks for it before that ends the program.
+    // Until this handler is installed, SIGHUP terminates the process.
     let mut hangup = signal(SignalKind::hangup()).map_err(ServeError::Signal)?;
     let (reload, mut reloads) = mpsc::channel(MAX_QUEUED_RELOADS);
     let (commands, mut account_commands) = mpsc::channel(MAX_QUEUED_ACCOUNT_COMMANDS);
@@ -93,7 +94,7 @@ pub(crate) async fn serve(
     };
     let manage = async {
         loop {
-            // All are cancel-safe. Whoever waits for a reply may have left.
+            // All branches are cancel-safe. A requester may have dropped its reply channel.
             tokio::select! {
                 Some(ended) = supervisor.tasks.join_next() => match ended {
                     Ok(Ok(())) => {}
@@ -118,7 +119,8 @@ pub(crate) async fn serve(
     Err(ServeError::Disk)
 }
 
-/// Raises the soft limit of open files to the hard one: each account holds several connections.
+/// Raises the soft limit on open files to the hard limit, since each account holds several
+/// connections.
 fn raise_file_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
@@ -129,7 +131,7 @@ fn raise_file_limit() {
     }
 }
 
-/// What is done now and then, for all accounts.
+/// Periodic tasks shared by all accounts.
 struct BackgroundTasks {
     api: Reloadable<Api>,
     notifier: Arc<Notifier>,
@@ -137,7 +139,7 @@ struct BackgroundTasks {
 }
 
 impl BackgroundTasks {
-    /// Works until the disk fails; `name` is where the API is.
+    /// Runs the tasks until a journal write fails. `name` is the API's address.
     async fn run(&self, name: &str) -> JournalWriteError {
         let discord = self.api.load().discord.clone();
         tokio::select! {
@@ -148,7 +150,7 @@ impl BackgroundTasks {
         }
     }
 
-    /// Moves old orders to the archive.
+    /// Periodically compacts the journal by moving old orders to the archive.
     async fn compact_journal(&self) -> JournalWriteError {
         loop {
             let workers = self.api.load().workers.clone();
@@ -159,7 +161,7 @@ impl BackgroundTasks {
             let old: Vec<_> = old.collect();
             let (count, all) = (old.iter().map(BTreeSet::len).sum::<usize>(), workers.iter());
             let all: usize = all.map(|worker| worker.book().orders().count()).sum();
-            // Each time the whole journal is written anew.
+            // Compaction rewrites the whole journal, so wait until it is worthwhile.
             if count >= COMPACTION_INTERVAL_AND_MIN_ORDERS.1.max(all / 4) {
                 let orders = workers.iter().zip(&old).flat_map(|(worker, old)| {
                     old.iter().map(|id| (worker.name.clone(), id.clone()))

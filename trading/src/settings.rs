@@ -1,4 +1,4 @@
-//! The settings file.
+//! Loading and validation of the trader's settings file.
 
 use std::{
     collections::BTreeMap,
@@ -23,13 +23,13 @@ use keys::{KeyFile, MIN_KEY_LEN};
 pub(crate) use secret::Secret;
 use secret::{SecretSource, check_shell_syntax, optional_secret, required_secret};
 
-/// Where a node listens for backends.
+/// Default address of the gateway's HTTP API.
 const DEFAULT_GATEWAY_URL: &str = "http://127.0.0.1:8081";
 
-/// The shortest secret that a node takes for a hook.
+/// Minimum length of a hook secret, matching the gateway's.
 const MIN_HOOK_SECRET_LEN: usize = 16;
 
-/// Why the settings cannot be used.
+/// Error from loading or validating the settings.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingsError {
     #[error("{path}: {error}")]
@@ -76,7 +76,7 @@ pub(crate) enum SettingsError {
     InvalidLimit { name: String, why: String },
 }
 
-/// What can be written as it is, or stand in a file of its own.
+/// The settings file as written. Each secret can be given inline or through a `_file` key.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SettingsFile {
@@ -112,13 +112,14 @@ struct GatewayFile {
 pub(crate) struct Settings {
     pub(crate) listen: SocketAddr,
     pub(crate) data_dir: PathBuf,
-    /// Of those that ask this program.
+    /// API keys accepted by the trader.
     pub(crate) keys: ApiKeys,
-    /// With it, users' own clients may place orders.
+    /// Secret for verifying the gateway's hook requests. Setting it lets users' clients place
+    /// orders.
     pub(crate) hook_secret: Option<Secret>,
-    /// Encrypts users' logins, and the accounts that are added through the API.
+    /// Key that encrypts broker logins and the accounts added through the API.
     pub(crate) token_key: Option<Secret>,
-    /// Where notices go, if anywhere.
+    /// Discord webhook for operator notifications.
     pub(crate) discord_url: Option<Secret>,
     pub(crate) gateway: Gateway,
     pub(crate) accounts: BTreeMap<String, Account>,
@@ -143,7 +144,7 @@ impl Settings {
         Self::parse(path, &read(path)?)
     }
 
-    /// Where the executor listens and its key: all that whoever asks it has to know.
+    /// Reads only the API address and key, which is all that CLI commands need.
     pub(crate) fn address_and_key(path: &Path) -> Result<(SocketAddr, Secret), SettingsError> {
         let file = SettingsFile::parse(path, &read(path)?)?;
         let key = required_secret("api_key", file.api_key, file.api_key_file)?;
@@ -192,7 +193,7 @@ impl Settings {
                 SettingsError::KeyTooShort("api_key".into())
             }
             () if token_key.is_none() && accounts.values().any(Account::uses_oauth) => {
-                // It encrypts their logins.
+                // The key is needed to encrypt their logins.
                 SettingsError::Missing {
                     name: "token_key".into(),
                 }
@@ -252,7 +253,7 @@ impl SettingsFile {
             line: 1 + text[..error.span().unwrap_or_default().start]
                 .matches('\n')
                 .count(),
-            // The error itself quotes the line, which may hold a secret.
+            // Use only the message: the full error quotes the line, which may contain a secret.
             message: tidings_base::secret::redact_serde_error(error.message()),
         })
     }

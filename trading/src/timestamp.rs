@@ -1,15 +1,15 @@
-//! Times: in ms since 1970, and as programs write them (RFC 3339).
+//! Conversions between Unix milliseconds, `OffsetDateTime` and RFC 3339.
 
 pub(crate) use tidings_base::clock::now_ms;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-/// A time in ms since 1970.
+/// Converts Unix ms to a date and time.
 pub(crate) fn from_ms(ms: u64) -> OffsetDateTime {
     let datetime = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
     datetime.unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-/// The same the other way round.
+/// Converts a date and time to Unix ms.
 pub(crate) fn to_ms(at: impl Into<OffsetDateTime>) -> u64 {
     let unix_ms = at.into().unix_timestamp_nanos() / 1_000_000;
     u64::try_from(unix_ms).unwrap_or_default()

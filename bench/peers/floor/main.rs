@@ -1,12 +1,14 @@
-//! The floor: the least that a server can do for a fan-out, which is a bare loop that writes one ready frame to every
-//! socket. What it costs is the kernel's price for the sends; no server can be cheaper without sending less often. It
-//! knows no protocol beyond what one client of `tidings-load` needs.
+//! Baseline server for fan-out benchmarks: a bare loop that writes one pre-encoded frame to every
+//! socket.
 //!
-//! `--join N` sends less often: the frames of N emits go out in one write to each socket, and what
-//! is left of a burst goes out once no emit has come for 2 ms. It is the least that a server which
-//! joins frames can do.
+//! Its cost is the kernel's cost for the sends, so no server can be cheaper without sending less
+//! often. It implements only as much of the protocol as a `tidings-load` client needs.
 //!
-//! Prints `{"port": …, "version": …}` once it serves. Errors end it: it is for measuring only.
+//! `--join N` coalesces the frames of N emits into one write per socket, and flushes the rest of a
+//! burst after 2 ms without an emit. This is the baseline for servers that coalesce frames.
+//!
+//! Prints `{"port": …, "version": …}` once it listens. Exits on any error: it is only for
+//! benchmarks.
 
 use std::{
     env,
@@ -24,16 +26,17 @@ use socket2::{Domain, Socket, Type};
 const LISTENER: Token = Token(usize::MAX);
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 const BACKLOG: i32 = 4096;
-/// Joined frames wait this long for the next emit.
+/// Maximum time that coalesced frames wait for the next emit.
 const COALESCE_LINGER: Duration = Duration::from_millis(2);
 
-/// What is known of a connection.
+/// State of a connection.
 enum Peer {
-    /// It has not said anything, or it emits.
+    /// Plain HTTP: a new connection, or one that posts emits.
     Http,
-    /// It upgraded and has sent so many frames.
-    WebSocket { frames: usize },
-    /// It left.
+    /// Upgraded to WebSocket; `frames` counts the frames received.
+    WebSocket {
+        frames: usize,
+    },
     Closed,
 }
 
@@ -42,9 +45,9 @@ struct BaselineServer {
     listener: TcpListener,
     peers: Vec<(TcpStream, Peer)>,
     buffer: Vec<u8>,
-    /// Frames that are yet to be written, of so many emits.
+    /// Coalesced frames not yet written, and the number of emits in them.
     pending: (Vec<u8>, usize),
-    /// How many emits make a write.
+    /// Number of emits per write.
     join: usize,
 }
 
@@ -162,7 +165,7 @@ impl BaselineServer {
             .write_all(b"HTTP/1.1 202 Accepted\r\nContent-Length: 0\r\n\r\n")
     }
 
-    /// One write to each socket.
+    /// Writes the pending frames to every WebSocket, with one write each.
     fn flush(&mut self) -> io::Result<()> {
         let (frames, emits) = &mut self.pending;
         for (stream, peer) in &mut self.peers {
@@ -176,7 +179,7 @@ impl BaselineServer {
     }
 }
 
-/// The packet for an emit's `data`, which comes last in the body that the harness sends.
+/// Builds the event packet from an emit's `data`, which the load generator puts last in the body.
 fn event(request: &str) -> String {
     let data = request
         .split_once("\"data\":")
@@ -184,7 +187,7 @@ fn event(request: &str) -> String {
     format!("42[\"quote\",{}]", data.strip_suffix('}').unwrap_or(data))
 }
 
-/// An unmasked text frame.
+/// Encodes an unmasked text frame.
 fn frame(payload: &str) -> Vec<u8> {
     let length = payload.len() as u16;
     let mut frame = match length {

@@ -1,9 +1,11 @@
-//! The least that a process between clients and their server can do: it hands bytes on, one way and the
-//! other, and looks at none. What an answer takes longer by way of it is the price of the two hops; no
-//! server that stands there can be quicker.
+//! Baseline for a process between clients and their server: a TCP proxy that copies bytes without
+//! parsing them.
 //!
-//! `tidings-relay HOST:PORT` prints `{"port": …, "version": …}` once it serves. Errors end a connection:
-//! it is for measuring only.
+//! The latency it adds is the cost of the extra hop in each direction, a lower bound for any
+//! gateway.
+//!
+//! `tidings-relay HOST:PORT` prints `{"port": …, "version": …}` once it listens. Any error closes
+//! the connection: it is only for benchmarks.
 
 use std::{
     env,
@@ -32,7 +34,7 @@ fn main() -> io::Result<()> {
     Ok(())
 }
 
-/// One way, until one of them ends.
+/// Copies bytes in one direction until EOF or an error.
 fn copy_stream(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
     to.set_nodelay(true)?;
     let mut buffer = vec![0; COPY_BUFFER_BYTES];

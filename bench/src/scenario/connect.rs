@@ -1,4 +1,5 @@
-//! Everybody connects, authenticates and subscribes: what that costs, and how long it takes.
+//! The `connect` scenario: measures the CPU cost and latency of connecting, authenticating and
+//! subscribing.
 
 use std::time::{Duration, Instant};
 
@@ -9,22 +10,22 @@ use serde_json::{Value, json};
 use super::merge_reports;
 use crate::{fleet::Fleet, process::CpuSample, target::TargetOptions};
 
-/// Serving this much longer shows clients that are thrown out again.
+/// Extra time to keep polling, to detect clients that the server drops right after they connect.
 const DISCONNECT_WATCH_PERIOD: Duration = Duration::from_millis(500);
 
-/// Arguments of `connect`. With --concurrency as large as --clients everybody comes at once.
+/// Arguments of `connect`. Set --concurrency to the value of --clients to connect all at once.
 #[derive(Debug, Args)]
 pub(crate) struct ConnectScenario {
     #[command(flatten)]
     target: TargetOptions,
-    /// A client that is refused or lost on its way tries again after 100 to 1000 ms, and again,
-    /// until --connect-timeout. Else the run has failed.
+    /// Reconnect a rejected or lost client after 100 to 1000 ms, until --connect-timeout. Without
+    /// this, the run fails.
     #[arg(long)]
     retry: bool,
 }
 
 impl ConnectScenario {
-    /// Connects.
+    /// Runs the scenario and returns its report.
     pub(crate) fn measure(&self) -> Result<Value> {
         let mut fleet = Fleet::new(&self.target, 0)?;
         let before = CpuSample::take(self.target.pids())?;

@@ -1,4 +1,4 @@
-//! Emits to rooms: what one costs the server, and how long it takes.
+//! The `emit` scenario: measures the CPU cost and latency of emits to rooms.
 
 use std::{
     panic::resume_unwind,
@@ -22,7 +22,7 @@ use crate::{
     target::{TargetOptions, parse_seconds},
 };
 
-/// Serving this much longer shows deliveries that nobody should have got.
+/// Extra time to keep polling, to detect deliveries that should not have happened.
 const EXTRA_DELIVERY_WATCH_PERIOD: Duration = Duration::from_millis(200);
 
 /// Arguments of `emit`.
@@ -32,16 +32,16 @@ pub(crate) struct EmitScenario {
     target: TargetOptions,
     #[command(flatten)]
     emits: EmitOptions,
-    /// Emits each second; 0 is as fast as it goes.
+    /// Emits per second; 0 sends as fast as possible.
     #[arg(long, default_value_t = 50.0)]
     rate: f64,
-    /// Seconds to measure.
+    /// Duration of the measurement, in seconds.
     #[arg(long, default_value = "10", value_parser = parse_seconds)]
     seconds: Duration,
-    /// Seconds of the same load before that.
+    /// Duration of the warm-up under the same load, in seconds.
     #[arg(long, default_value = "2", value_parser = parse_seconds)]
     warm_up: Duration,
-    /// Clients need only get the newest event of each room. Else they must get all.
+    /// Require only the newest event of each room to be delivered, instead of every event.
     #[arg(long)]
     conflated: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) struct EmitScenario {
 }
 
 impl EmitScenario {
-    /// Connects, warms up, measures.
+    /// Connects, warms up, measures, and returns the report.
     pub(crate) fn measure(&self) -> Result<Value> {
         let Self {
             target,
@@ -65,7 +65,7 @@ impl EmitScenario {
         let burst = |time| Burst::new(self.rate, self.emits.batch, time);
         let (warm, _) = emitter.run(&mut fleet, burst(self.warm_up), *conflated, target.grace)?;
         let (events, bytes) = (fleet.stats.events, fleet.stats.bytes);
-        // What is missing would leak into what is measured.
+        // Late warm-up events would be counted in the measurement.
         ensure!(
             *conflated || events == warm.deliveries,
             "{events} of {} warm-up events arrived",
@@ -123,8 +123,9 @@ impl EmitScenario {
     }
 }
 
-/// Whether each client received what it had to: every event of its rooms once and in order, or the newest of each and
-/// never an older one after it.
+/// Checks that each client received every event of its rooms once and in order. With conflation,
+/// checks that it received the newest and never an older one after a newer. Returns the report and
+/// whether the run is valid.
 fn verify_deliveries(fleet: &Fleet, source: &EmitSource, is_conflated: bool) -> (Value, bool) {
     let DeliveryFaults {
         out_of_order,

@@ -1,5 +1,5 @@
-//! Many clients that say nothing: what a connection costs in resident memory, before and after a
-//! flood has gone through all of them.
+//! The `idle` scenario: measures resident memory per connection, before and after a flood of emits
+//! to all clients.
 
 use std::time::Duration;
 
@@ -23,19 +23,19 @@ pub(crate) struct IdleScenario {
     target: TargetOptions,
     #[command(flatten)]
     emits: EmitOptions,
-    /// Seconds of silence before memory is read.
+    /// Seconds to stay idle before memory is measured.
     #[arg(long, default_value = "5", value_parser = parse_seconds)]
     settle: Duration,
-    /// Emits to all clients in the flood; 0 skips it.
+    /// Number of emits to all clients in the flood; 0 skips the flood.
     #[arg(long, default_value_t = 100)]
     flood: u64,
-    /// Seconds of silence after the flood before memory is read again.
+    /// Seconds to stay idle after the flood before memory is measured again.
     #[arg(long, default_value = "10", value_parser = parse_seconds)]
     flood_settle: Duration,
 }
 
 impl IdleScenario {
-    /// Connects, waits, reads; then floods, waits, reads.
+    /// Measures memory after connecting and again after the flood, and returns the report.
     pub(crate) fn measure(&self) -> Result<Value> {
         let Self { target, flood, .. } = self;
         let empty = memory_kib(target.pid, "VmRSS")?;

@@ -1,5 +1,5 @@
-//! A Socket.IO server with an HTTP way to emit that can be told to fail. It knows just what one
-//! client of the generator says.
+//! A fake Socket.IO server with an HTTP emit endpoint and fault injection. It implements only what
+//! the load generator uses.
 
 use std::{
     net::{Shutdown, SocketAddr, TcpListener, TcpStream},
@@ -14,47 +14,47 @@ use serde_json::Value;
 
 use super::wire::{BufferedStream, send};
 
-/// With which event to the client, from 0, a fault shows.
+/// Zero-based index of the event at which a fault is injected.
 const FAULT_EVENT_INDEX: u64 = 6;
 
-/// What the server does wrong, to its first client unless said otherwise.
+/// Fault to inject. Affects the first client unless stated otherwise.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
     None,
-    /// An event is sent twice.
+    /// Sends an event twice.
     DuplicateEvent,
-    /// Two events change places.
+    /// Swaps two events.
     SwapEvents,
-    /// The connection is closed.
+    /// Closes the connection.
     CloseConnection,
-    /// An event does not come.
+    /// Drops one event.
     DropEvent,
-    /// No more events come.
+    /// Drops all further events.
     StopDelivering,
-    /// An event goes to the second client instead.
+    /// Sends an event to the second client instead.
     MisdirectEvent,
-    /// Only the newest event of a room in a request is delivered.
+    /// Delivers only the newest event per room of each request.
     Conflate,
-    /// So many clients, the first ones, are refused by CONNECT_ERROR.
+    /// Rejects this many connections, starting with the first, with CONNECT_ERROR.
     RejectConnects(u64),
-    /// An emit is answered with 500, or with an error in its line.
+    /// Responds to an emit with 500, or with an error line in streaming mode.
     FailEmit,
-    /// Acknowledgements of all that is not subscribing are refusals.
+    /// Acknowledges every probe with `ok: false`.
     RejectProbes,
-    /// They do not come.
+    /// Never acknowledges probes.
     IgnoreProbes,
-    /// The subscribing of the first client is not acknowledged.
+    /// Never acknowledges the first client's subscribe.
     IgnoreSubscribe,
 }
 
-/// A client that subscribed.
+/// A subscribed client.
 struct Subscriber {
     stream: TcpStream,
-    /// Names of its rooms.
+    /// JSON array of the client's room names.
     rooms: Value,
-    /// Events for it so far.
+    /// Number of events addressed to the client so far.
     events: u64,
-    /// A packet that is sent after the next one.
+    /// Packet held back until after the next one.
     delayed_packet: Option<String>,
 }
 
@@ -135,7 +135,7 @@ impl FakeServer {
         }
     }
 
-    /// Serves requests, or the lines of one that does not end.
+    /// Serves emit requests, or the lines of a streaming request.
     fn serve_emits(&self, mut head: String, mut wire: BufferedStream) -> Option<()> {
         assert!(head.contains("\r\nX-Key: k\r\n"), "{head}");
         if head.starts_with("POST /stream ") {
@@ -172,7 +172,7 @@ impl FakeServer {
         }
     }
 
-    /// Delivers; whether that is what the caller is told.
+    /// Delivers the emits, and returns whether to report success to the caller.
     fn emit(&self, items: &[Value]) -> bool {
         let mut subscribers = self
             .subscribers

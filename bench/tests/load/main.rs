@@ -1,4 +1,4 @@
-//! The generator against a small server that can be told to fail: what it reports must be so.
+//! Runs the load generator against a fake server with injected faults, and checks its reports.
 #![expect(
     clippy::unwrap_used,
     reason = "the helpers of a test fail by panic, as it does"
@@ -14,7 +14,7 @@ use fake::{FakeServer, Fault};
 use serde_json::Value;
 
 const CLIENTS: u64 = 20;
-/// Two events for each client before measuring, then ten.
+/// Two warm-up events per client, then ten measured ones.
 const ONE_ROOM: &[&str] = &["--rate=500", "--warm-up=0.004", "--seconds=0.02"];
 const OWN_ROOMS: &[&str] = &[
     "--rooms=20",
@@ -22,7 +22,7 @@ const OWN_ROOMS: &[&str] = &[
     "--warm-up=0.01",
     "--seconds=0.05",
 ];
-/// A batch before measuring, then ten.
+/// One warm-up batch, then ten measured ones.
 const SOME_ROOMS: &[&str] = &[
     "--rooms=6",
     "--rooms-per-client=3",
@@ -32,14 +32,14 @@ const SOME_ROOMS: &[&str] = &[
     "--seconds=0.02",
 ];
 
-/// What the generator says of a server, and in which words it fails.
+/// Runs the load generator. Returns its report, together with its stderr if it fails.
 fn load_generator(
     target: SocketAddr,
     command: &str,
     more: &[&str],
 ) -> Result<Value, (Value, String)> {
     let mut load_generator = Command::new(env!("CARGO_BIN_EXE_tidings-load"));
-    // One client after the other, so that the fault's client is the first one.
+    // Connect one client at a time, so that the fault hits the first client.
     let concurrency = if more.contains(&"--retry") { 20 } else { 1 };
     load_generator.args([command, "--path=/live/", "--clients=20", "--grace=0.5"]);
     load_generator.arg(format!("--concurrency={concurrency}"));
@@ -128,7 +128,7 @@ fn detects_delivery_faults_for_all_layouts_and_modes() {
             (Fault::CloseConnection, "lost"),
         ] {
             if rooms == SOME_ROOMS && fault == Fault::SwapEvents {
-                // Of different rooms: that is no fault.
+                // Swapping events of different rooms is not a fault.
                 continue;
             }
             let (report, _) = run_emit_scenario(fault, &[rooms]).unwrap_err();

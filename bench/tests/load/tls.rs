@@ -1,4 +1,4 @@
-//! The fake server behind TLS.
+//! Tests of the load generator against the fake server behind a TLS proxy.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use super::{
     load_generator,
 };
 
-/// Carries bytes of TLS clients to `target` and back; also returns its certificate.
+/// Starts a TLS-terminating proxy for `target`. Returns its address and its certificate in PEM.
 fn start_tls_proxy(target: SocketAddr) -> (SocketAddr, String) {
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
@@ -51,7 +51,7 @@ fn proxy_connection(mut client: StreamOwned<ServerConnection, TcpStream>, mut se
     }
 }
 
-/// Passes on what there is; whether the sender is still there.
+/// Copies the available bytes, and returns whether the connection is still open.
 fn copy_available(from: &mut impl Read, to: &mut impl Write) -> bool {
     let mut bytes = [0; 4096];
     match from.read(&mut bytes) {

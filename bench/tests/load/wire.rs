@@ -1,11 +1,11 @@
-//! Reading and writing of the fake server's sockets.
+//! Socket I/O of the fake server.
 
 use std::{
     io::{Read, Write},
     net::TcpStream,
 };
 
-/// A connection and what was read of it.
+/// A TCP stream with a read buffer.
 pub(crate) struct BufferedStream {
     pub(crate) stream: TcpStream,
     buffer: Vec<u8>,
@@ -23,12 +23,12 @@ impl BufferedStream {
         self.stream.write_all(text.as_bytes()).ok()
     }
 
-    /// The head of a request, its last empty line included.
+    /// Reads a request head, including the final empty line.
     pub(crate) fn read_head(&mut self) -> Option<String> {
         self.read_until("\r\n\r\n")
     }
 
-    /// The data of the next chunk.
+    /// Reads the data of the next HTTP chunk.
     pub(crate) fn read_chunk(&mut self) -> Option<String> {
         let size = self.read_until("\r\n")?;
         let data = self.read_exact(usize::from_str_radix(size.trim(), 16).unwrap())?;
@@ -36,7 +36,7 @@ impl BufferedStream {
         Some(data)
     }
 
-    /// The text of the next frame of a client, which is a short one.
+    /// Reads the next client text frame, which must be shorter than 126 bytes.
     pub(crate) fn read_packet(&mut self) -> Option<String> {
         self.fill(2)?;
         assert!(self.buffer[0] == 0x81 && (0x80..0xfe).contains(&self.buffer[1]));
@@ -79,7 +79,7 @@ impl BufferedStream {
     }
 }
 
-/// Sends a short packet; a client that left on purpose is not this server's trouble.
+/// Sends a short packet. Write errors are ignored, since a client may have left on purpose.
 pub(crate) fn send(mut stream: &TcpStream, text: &str) {
     assert!(text.len() < 126, "{text}");
     let frame = [&[0x81, text.len() as u8][..], text.as_bytes()].concat();

@@ -1,4 +1,4 @@
-//! Carries out the actions that the core has decided on: messages, writes, answers, events for the
+//! Executes the core's actions: sends messages, queues writes, completes requests and notifies the
 //! daemon.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use super::{AppendReceipt, HistoryError};
 use crate::slots::{Action, Entry, EntryBody, OwnershipClaim, Room, SlotNo, SlotResponse};
 
 impl Driver {
-    /// Does all that is to be done, in order.
+    /// Executes actions in order until the core has none left.
     pub(super) fn run_actions(&mut self) {
         loop {
             let actions = self.core.take_actions();
@@ -106,7 +106,8 @@ impl Driver {
         }
     }
 
-    /// The program does not keep up: it is to pull what these are.
+    /// Interrupts the feeds of these entries' rooms because the daemon is too slow to accept them.
+    /// Its clients then fetch the entries through recovery.
     fn interrupt_lagging_rooms(&mut self, slot: SlotNo, entries: &[Arc<Entry>]) {
         let now = self.now();
         let rooms = entries.iter().filter_map(|entry| match &entry.body {
@@ -127,7 +128,7 @@ impl Driver {
         }
     }
 
-    /// What is known of each slot.
+    /// Returns the status of every slot.
     pub(super) fn status(&self) -> Vec<SlotStatus> {
         let status = (0..=SlotNo::MAX).map(|slot| {
             let view = self.core.slot_view(slot);

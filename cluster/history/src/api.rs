@@ -1,5 +1,5 @@
-//! Calls of the daemon: emit, listen, read, and change a client's record. A call that is dropped
-//! leaves nothing behind.
+//! The API that the daemon calls: append, subscribe, read, and change a client's recovery record.
+//! Dropping a call's future leaks nothing.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -19,63 +19,65 @@ use crate::slots::{
     Room, SlotNo, SlotRequest, SlotResponse,
 };
 
-/// What an ask counts besides its bytes.
+/// Fixed cost of a request against `MAX_IN_FLIGHT_BYTES`, on top of its payload.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
-/// What a room costs in a record.
+/// Estimated size of one room in a record or a read request.
 const ROOM_OVERHEAD_BYTES: usize = 128;
-/// How an emit is answered: once, or not at all if the node stops.
+/// Receives the result of an append. Closes without a result if the node stops.
 pub type AppendReceiver = oneshot::Receiver<Result<AppendReceipt, HistoryError>>;
 
-/// A room that is to be listened to.
+/// A subscription that was requested and is not confirmed yet.
 #[derive(Debug)]
 #[must_use = "dropped, the room is not listened to"]
 pub struct PendingSubscription(oneshot::Receiver<Result<RoomSubscription, HistoryError>>);
 
 impl PendingSubscription {
-    /// Waits until the room is fed.
+    /// Waits until the room's feed has started.
     pub async fn wait(self) -> Result<RoomSubscription, HistoryError> {
         self.0.await.map_err(|_| HistoryError::Closed)?
     }
 }
 
-/// A change of a record that is committed.
+/// Receipt for a committed change of a recovery record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordCommit {
-    /// Where it is written.
+    /// Log position of the change.
     pub position: Position,
-    /// Whether that is on the branch that goes on.
+    /// Whether the epoch is quorum-committed, so that the change is on the surviving branch.
     pub quorum_committed: bool,
 }
 
-/// A record that has a new home.
+/// A recovery record that a new connection has taken over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TakenRecord {
-    /// The record.
+    /// The record after the takeover.
     pub record: RecoveryRecord,
-    /// Where it is written.
+    /// Log position of the takeover.
     pub position: Position,
-    /// Whether that is on the branch that goes on. If not, changes that others kept may lack.
+    /// Whether the epoch is quorum-committed. If not, the record may lack changes that were
+    /// committed on another branch.
     pub quorum_committed: bool,
 }
 
-/// What was read.
+/// One page of a room's history.
 #[derive(Clone, Debug)]
 pub struct HistoryPage {
-    /// Rising.
+    /// Entries in ascending order.
     pub entries: Vec<std::sync::Arc<Entry>>,
-    /// Up to where was read.
+    /// Position up to which the log was read; the next page starts after it.
     pub up_to: Position,
 }
 
 impl History {
-    /// The slot of a room.
+    /// Returns the slot that a room belongs to.
     pub fn slot_of(&self, room: &Room) -> SlotNo {
         (self.slot_of)(room)
     }
 
-    /// Appends an event to its room's log, wherever that is. Waits only while too much is under way
-    /// at this node; what is submitted one after the other is appended in that order. The answer
-    /// comes within some three seconds.
+    /// Appends an event to its room's log, on whichever node owns the slot.
+    ///
+    /// Waits only under backpressure, when this node has too many bytes in flight or undelivered.
+    /// Events are appended in submission order. The result arrives within about three seconds.
     pub async fn submit(&self, room: Room, id: Bytes, payload: Bytes) -> AppendReceiver {
         let (tx, rx) = oneshot::channel();
         let bytes = room.len() + id.len() + payload.len();
@@ -96,7 +98,7 @@ impl History {
             return rx;
         };
         let slot = self.slot_of(&room);
-        // If nobody takes it, the answer ends with it.
+        // If the driver has stopped, the sender is dropped and the receiver closes.
         let _ = self.send(DriverInput::Request {
             slot,
             request: Box::new(SlotRequest::Emit { room, id, payload }),
@@ -106,25 +108,29 @@ impl History {
         rx
     }
 
-    /// Waits until the program has delivered what it is told by now: the entry of an append that
-    /// was answered, too, if its room is listened to here.
+    /// Waits until the daemon has delivered every entry that was queued for it so far. That
+    /// includes the entry of any completed append whose room has a subscriber on this node.
     pub async fn wait_delivered(&self) {
         self.shared.undelivered.wait_delivered().await;
     }
 
-    /// Listens to a room, wherever its owner is. That is asked for at once: of what is submitted at
-    /// this node from here on, nothing is missed if this node owns the room. As many may be under way
-    /// as there are sockets that join.
+    /// Subscribes to a room, on whichever node owns its slot.
+    ///
+    /// The request is sent immediately, so if this node owns the slot, no event that is submitted
+    /// here afterwards is missed. Pending subscriptions are bounded only by the number of joining
+    /// sockets.
     pub fn subscribe(&self, room: Room) -> PendingSubscription {
         let slot = self.slot_of(&room);
         let (tx, rx) = oneshot::channel();
-        // If nobody takes it, the answer ends with it.
+        // If the driver has stopped, the sender is dropped and the receiver closes.
         let _ = self.send(DriverInput::Subscribe { slot, room, tx });
         PendingSubscription(rx)
     }
 
-    /// Says what a connection's record is now. `taken` is where this home took it over, or wrote it
-    /// first; `last` is where its last put was; none for the first.
+    /// Writes a connection's recovery record.
+    ///
+    /// `taken_at` is the position at which this connection took over or created the record, and
+    /// `last_write` that of its previous write. Both are `None` for the first write.
     pub async fn put_record(
         &self,
         slot: SlotNo,
@@ -142,8 +148,10 @@ impl History {
         to_record_commit(self.request(slot, request).await?)
     }
 
-    /// A client came back at another connection, with an offset and where its record was written
-    /// last when that was sent.
+    /// Transfers a record to the new connection of a client that has reconnected.
+    ///
+    /// `offset` is the offset that the client presented, with the position of the record's last
+    /// write at the time when that offset was sent.
     pub async fn take_over_record(
         &self,
         slot: SlotNo,
@@ -175,7 +183,7 @@ impl History {
         }
     }
 
-    /// The home has lost its client, which may come back.
+    /// Marks a record as disconnected, which starts its recovery window.
     pub async fn release_record(
         &self,
         slot: SlotNo,
@@ -188,7 +196,7 @@ impl History {
         )
     }
 
-    /// The client will not come back.
+    /// Deletes the record of a client that will not reconnect.
     pub async fn delete_record(
         &self,
         slot: SlotNo,
@@ -201,9 +209,10 @@ impl History {
         )
     }
 
-    /// Reads a room, after a position or from the oldest entry that is kept: at most so many
-    /// entries, and no more than nodes send in one piece. The next read goes on from where this one
-    /// ends; it is over when one has no entries.
+    /// Reads one page of a room's history, after a position or from the oldest retained entry.
+    ///
+    /// A page has at most `limit` entries and fits in one message between nodes. Continue from the
+    /// page's end position; an empty page ends the history.
     pub async fn read_room(
         &self,
         room: Room,
@@ -218,14 +227,15 @@ impl History {
         }
     }
 
-    /// Whether the disk does not take what it is given, since when and why. Meanwhile nothing is
-    /// appended that comes from this node.
+    /// Returns the current storage failure, if writes are failing. Appends from this node are
+    /// rejected for as long as it lasts.
     pub fn storage_failure(&self) -> Option<StorageFailure> {
         self.shared.health.failure()
     }
 
-    /// A node will not come back: it is not counted any more and never heard again, by any node that
-    /// hears of it. What only it had is lost. A node cannot forget itself.
+    /// Permanently removes a node that will not return. Every node that learns of this stops
+    /// counting it and ignores its messages. Data that only the removed node had is lost. A node
+    /// cannot forget itself.
     pub async fn forget_node(&self, node: NodeId) -> Result<(), HistoryError> {
         let (done, forgotten) = oneshot::channel();
         self.send(DriverInput::ForgetNode { node, done })?;
@@ -236,7 +246,7 @@ impl History {
         }
     }
 
-    /// This node's id. It changes if the node was forgotten, or runs on a cloned disk.
+    /// Returns this node's id. The id changes if the node was forgotten or runs on a cloned disk.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.shared.node_id.load(Relaxed))
     }
@@ -247,23 +257,23 @@ impl History {
         let _ = joined.wait_for(|joined| *joined).await;
     }
 
-    /// Starts the hand-over without waiting for it, so that peers which fall silent from now on are
-    /// missed.
+    /// Starts the handover without waiting for it, so that peers that go silent from now on are
+    /// noticed as missing successors.
     pub fn start_handover(&self, timeout: Duration) {
         let (done, _) = oneshot::channel();
         let _ = self.send(DriverInput::HandOver { timeout, done });
     }
 
-    /// Lets others hold this node's slots and remove it from the roster. Returns what is left to do
-    /// once more waiting would achieve nothing, or after `timeout`.
+    /// Hands this node's slots over to other nodes and asks them to remove it from the roster.
+    /// Returns the remaining work once more waiting would achieve nothing, or after `timeout`.
     pub async fn hand_over(&self, timeout: Duration) -> HandoverProgress {
         let (done, progress) = oneshot::channel();
-        // If the driver has ended, so does the response.
+        // If the driver has stopped, the sender is dropped and the receiver closes.
         let _ = self.send(DriverInput::HandOver { timeout, done });
         progress.await.unwrap_or_default()
     }
 
-    /// What is known here of each slot; nothing once the node stops.
+    /// Returns this node's view of every slot, or an empty list once the node is stopping.
     pub async fn status(&self) -> Vec<SlotStatus> {
         let (tx, rx) = oneshot::channel();
         if self.send(DriverInput::Status(tx)).is_err() {
@@ -272,7 +282,7 @@ impl History {
         rx.await.unwrap_or_default()
     }
 
-    /// Which nodes are counted; nothing once this node stops.
+    /// Returns the current roster, or an empty one once the node is stopping.
     pub async fn roster(&self) -> RosterStatus {
         let (tx, rx) = oneshot::channel();
         if self.send(DriverInput::Roster(tx)).is_err() {
@@ -281,7 +291,7 @@ impl History {
         rx.await.unwrap_or_default()
     }
 
-    /// Figures since the start.
+    /// Returns counters since startup and current gauges.
     pub fn stats(&self) -> HistoryStats {
         HistoryStats {
             undelivered_bytes: self.shared.undelivered.bytes() as u64,
@@ -289,13 +299,15 @@ impl History {
         }
     }
 
-    /// Waits until it is stored that the newest part of what was found may be missing, if so.
+    /// Waits until the startup writes are on disk. After an unclean shutdown, those mark the logs
+    /// as suspect.
     pub async fn startup_flushed(&self) {
         let mut flushed = self.shared.startup_flushed.subscribe();
         let _ = flushed.wait_for(|flushed| *flushed).await;
     }
 
-    /// Stores what is to be stored, and ends. What was not answered then will not be.
+    /// Flushes pending writes and stops the driver. Requests that are still pending get no
+    /// response.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();
         if self.send(DriverInput::Close(done)).is_ok() {

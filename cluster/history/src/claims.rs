@@ -1,17 +1,18 @@
-//! PURE: which node owns which slot, as the other nodes claim. Claims on links come at once, those
-//! by gossip late but surely.
+//! PURE: tracks which slots the other nodes claim to own.
 //!
-//! Both are about the same node, and either may be behind the other. The epochs that one start of a
-//! node opens a slot in rise, so the higher epoch is the later word, and a closed one stays closed.
+//! Claims arrive over links, which is fast but lossy, and by gossip, which is slow but reliable.
+//! Either source may lag behind the other. Within one boot a node opens a slot in increasing
+//! epochs, so the higher epoch is always the newer claim, and a closed epoch stays closed.
 
 use std::collections::BTreeMap;
 
 use crate::slots::{NodeId, OwnershipClaim, SlotNo};
 
-/// How long a claim that was heard directly may be missing from gossip: its end was lost.
+/// Time for which a claim received over a link may be absent from gossip. After that, its close
+/// message is assumed to be lost.
 const GOSSIP_GRACE_MS: u64 = 5000;
 
-/// What one node said last of one slot.
+/// A node's most recent claim on one slot.
 #[derive(Clone, Copy, Debug)]
 struct LatestClaim {
     claim: OwnershipClaim,
@@ -20,24 +21,25 @@ struct LatestClaim {
     received_at_ms: u64,
 }
 
-/// A node's claims since one of its starts.
+/// The claims of one boot of a node.
 #[derive(Debug, Default)]
 struct NodeClaims {
     boot: u64,
     slots: BTreeMap<SlotNo, LatestClaim>,
 }
 
-/// What is new: the node owns the slot in this epoch, or does not own it.
+/// A change of ownership: the node now owns the slot with this claim, or no longer owns it
+/// (`None`).
 pub(super) type ClaimChange = (NodeId, SlotNo, Option<OwnershipClaim>);
 
-/// All claims of other nodes.
+/// The claims of all other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     by_node: BTreeMap<NodeId, NodeClaims>,
 }
 
 impl Claims {
-    /// A node said that it owns slots, or that it does not any more.
+    /// Applies claims that a node opened or closed and sent over a link. Returns the changes.
     pub(super) fn on_link_claims(
         &mut self,
         node: NodeId,
@@ -55,7 +57,8 @@ impl Claims {
         changed
     }
 
-    /// All that a node owns, by gossip. `boot` is the one that acts under its id.
+    /// Reconciles a node's claims with the complete set from gossip, and returns the changes.
+    /// `boot` is the boot that is accepted for the node's id.
     pub(super) fn on_gossip_claims(
         &mut self,
         node: NodeId,
@@ -64,7 +67,7 @@ impl Claims {
         now_ms: u64,
     ) -> Vec<ClaimChange> {
         let mut changed = Vec::new();
-        // A clone has a later boot, and may have been heard before gossip told the two apart.
+        // A clone has a later boot, and its claims may have arrived before gossip exposed it.
         if let Some(node_claims) = self
             .by_node
             .get_mut(&node)
@@ -96,7 +99,7 @@ impl Claims {
         changed
     }
 
-    /// Drops the claims of all other nodes than those to `keep`.
+    /// Drops the claims of every node for which `keep` returns false, and returns the changes.
     pub(super) fn retain(&mut self, keep: impl Fn(&NodeId) -> bool) -> Vec<ClaimChange> {
         let gone = self.by_node.iter().filter(|(node, _)| !keep(node));
         let ended = gone.flat_map(|(node, node_claims)| {
@@ -107,7 +110,7 @@ impl Claims {
         ended
     }
 
-    /// The claims of a node's latest start; none if this is an earlier one.
+    /// Returns a node's claims for `boot`, or `None` if a later boot is known.
     fn by_node(
         &mut self,
         node: NodeId,
@@ -123,7 +126,7 @@ impl Claims {
 }
 
 impl NodeClaims {
-    /// Ends all claims, and takes those of another boot from now on.
+    /// Closes all claims and starts tracking another boot.
     fn reset_to_boot(&mut self, node: NodeId, boot: u64, changed: &mut Vec<ClaimChange>) {
         let open = self.slots.iter().filter(|(_, claim)| claim.is_open);
         changed.extend(open.map(|(slot, _)| (node, *slot, None)));
@@ -131,7 +134,8 @@ impl NodeClaims {
         *self = NodeClaims { boot, slots };
     }
 
-    /// Some if this is news: which epoch is open, if any.
+    /// Records a claim unless it is stale. If ownership changed, returns `Some` with the claim that
+    /// is now open, if any.
     fn update(
         &mut self,
         slot: SlotNo,
@@ -211,7 +215,7 @@ mod tests {
         );
         let closed = claims.on_gossip_claims(NODE, 1, &claim_map(&[]), 200);
         assert_eq!(closed, [(NODE, 3, None)]);
-        // The end of one that gossip never had was lost.
+        // The close message is lost for a claim that gossip never carried.
         claims.on_link_claims(NODE, 1, &[(4, claim(5), true)], 300);
         let closed = claims.on_gossip_claims(NODE, 1, &claim_map(&[]), 300 + GOSSIP_GRACE_MS);
         assert_eq!(closed, [(NODE, 4, None)]);
@@ -248,7 +252,7 @@ mod tests {
             claims.on_link_claims(NODE, 1, &[(3, claim(9), true)], 2),
             []
         );
-        // The number of an epoch that was given up may be used again.
+        // After a restart, the counter of an abandoned epoch may be reused.
         let opened = claims.on_link_claims(NODE, 2, &[(3, claim(5), true)], 3);
         assert_eq!(opened, [(NODE, 3, Some(claim(5)))]);
     }

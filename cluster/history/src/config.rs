@@ -1,4 +1,4 @@
-//! Settings of recoverable rooms on a node.
+//! Configuration of recoverable rooms on one node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,16 +8,16 @@ use crate::slots::{
     LogLimits, Membership, NodeId, Room, RoomLimitsFn, SlotNo, StoredSlot, slot_of,
 };
 
-/// Which slot a room belongs to.
+/// Maps a room to its slot.
 pub type SlotMapper = Arc<dyn Fn(&Room) -> SlotNo + Send + Sync>;
 
-/// What a node must know to keep recoverable rooms.
+/// Settings and stored state that `History::start` needs.
 #[derive(Clone)]
 pub struct HistoryConfig {
-    /// This node's id: random, kept with the data. A wiped store is a new id.
+    /// This node's id, which is random and stored with the data. Wiping the store creates a new id.
     pub node: NodeId,
-    /// This start of the node: its unix time in milliseconds, or more if that is not above every
-    /// earlier one's with this id.
+    /// Identifies this run of the process: its start time in Unix milliseconds, raised if necessary
+    /// to exceed all earlier boots with this id.
     pub boot: u64,
     /// The `boot` that last used this data, if known. It lets peers notice an outdated copy.
     pub previous_boot: Option<u64>,
@@ -25,29 +25,30 @@ pub struct HistoryConfig {
     pub cluster_size: u64,
     /// Time after which a dead node is removed from the roster even without a replacement.
     pub remove_after: Duration,
-    /// Whether emits are refused without a quorum, rather than answered as not kept.
+    /// Whether to reject emits without a quorum instead of accepting them as not quorum-committed.
     pub requires_quorum: bool,
-    /// How long a client can come back.
+    /// Time for which a disconnected client can recover.
     pub recovery_window: Duration,
-    /// How much of a slot is kept.
+    /// Retention limits for slot logs.
     pub limits: LogLimits,
-    /// How much of each room.
+    /// Retention limits for each room.
     pub room_limits: RoomLimitsFn,
-    /// What is stored of each slot.
+    /// Stored state of each slot.
     pub stored_slots: Vec<StoredSlot>,
-    /// The membership as it is stored.
+    /// Stored cluster membership.
     pub membership: Membership,
-    /// The newest part of what is stored may be missing: another boot of the machine without a
-    /// clean stop, or a restored backup. That must be remembered until
-    /// [`History::marked`](super::History::marked).
+    /// Whether the newest writes may be missing, because the machine rebooted without a clean
+    /// shutdown or a backup was restored. The caller must remember this across restarts until
+    /// [`History::startup_flushed`](super::History::startup_flushed) returns.
     pub unclean_shutdown: bool,
-    /// Makes epochs' names and pauses differ between nodes.
+    /// Random seed, so that epoch ids and backoff delays differ between nodes.
     pub seed: u64,
-    /// Which slot a room belongs to; the same on every node, for ever. See [`slot_by_name`].
+    /// Maps rooms to slots. Must be identical on all nodes and never change. See [`slot_by_name`].
     pub slot_of: SlotMapper,
 }
 
-/// The slot of a room whose bytes are its name, in UTF-8, behind a NUL if anything precedes it.
+/// Returns the standard mapping, which hashes a room's name. The name is the UTF-8 text after the
+/// last NUL of the room's key, or the whole key if it has no NUL.
 pub fn slot_by_name() -> SlotMapper {
     Arc::new(|room| {
         let name = room.rsplit(|byte| *byte == 0).next().unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Queue of writes to the store: one ordinary write and one forced write run at a time, and what
-//! comes meanwhile is joined for the next.
+//! Write queue in front of the `HistoryStore`. At most one flushed write and one fsynced write are
+//! in flight at a time; changes that arrive meanwhile are batched into the next one.
 //!
-//! Stores and writes through do not wait for each other: the core's rules were checked with both
-//! at random times. A roster is written before any promise that was asked for after it, since the
-//! node's answers tell its size.
+//! The two kinds do not wait for each other, and the simulation checks the core with both
+//! completing in any order. The membership is written before any promise that was queued after it,
+//! because the node's replies report the roster's size.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,34 +15,36 @@ use crate::slots::rows::{PromiseTable, RowChanges, encode_membership};
 use crate::slots::{EpochAssignment, EpochId, LogWrite, Membership, NodeId, SlotNo, WriteToken};
 use tidings_cluster::BoxFuture;
 
-/// How soon a failed write is tried again, at first and at most.
+/// Bounds of the exponential backoff between retries of a failed write.
 const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(100);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// Changes without anybody who waits go to the disk at the next tick, or when there are so many.
+/// Number of queued entries that triggers a write even if nothing waits for it. Smaller batches are
+/// written at the next tick.
 const FLUSH_THRESHOLD_ENTRIES: usize = 4096;
 
-/// Bytes of changes that may wait. Beyond them nothing that leads to more is taken.
+/// Maximum size of the queued changes. Above it, requests and messages that would add writes are
+/// rejected.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-/// What a change costs in memory besides its bytes.
+/// Estimated memory overhead of one queued change.
 const ROW_OVERHEAD_BYTES: usize = 128;
 
-/// A disk that does not take what it is given.
+/// An ongoing failure to write to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageFailure {
-    /// Since when.
+    /// Time of the first failed write.
     pub since: Instant,
-    /// What it says.
+    /// The store's latest error message.
     pub error: String,
 }
 
-/// Whether the disk takes what it is given: rows, and what is written through.
+/// Current failures of the two kinds of write: flushed rows (index 0) and fsynced state (index 1).
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth(Mutex<[Option<StorageFailure>; 2]>);
 
 impl DiskHealth {
-    /// The older of what fails.
+    /// Returns the failure that has lasted longest, if any.
     pub(super) fn failure(&self) -> Option<StorageFailure> {
         let failure = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let force = failure.iter().flatten();
@@ -59,7 +61,7 @@ impl DiskHealth {
     }
 }
 
-/// The disk as the driver sees it.
+/// The driver's queue of writes to the store.
 pub(super) struct DiskQueue {
     backend: Arc<dyn HistoryStore>,
     health: Arc<DiskHealth>,
@@ -95,7 +97,7 @@ impl DiskQueue {
         }
     }
 
-    /// Takes changes of a slot's log.
+    /// Queues changes to a slot's log.
     pub(super) fn queue_writes(
         &mut self,
         slot: SlotNo,
@@ -110,7 +112,7 @@ impl DiskQueue {
         self.store_tokens.extend(token);
     }
 
-    /// Takes a slot's promise and record.
+    /// Queues a slot's promise and epoch assignment for an fsynced write.
     pub(super) fn queue_promise(
         &mut self,
         slot: SlotNo,
@@ -123,13 +125,13 @@ impl DiskQueue {
         self.sync_tokens.push(token);
     }
 
-    /// Takes the membership.
+    /// Queues the membership for an fsynced write.
     pub(super) fn queue_membership(&mut self, membership: &Membership, token: Option<WriteToken>) {
         self.pending_membership = Some(encode_membership(membership));
         self.sync_tokens.extend(token);
     }
 
-    /// Waits until all that was taken is on the disk. The tokens are dropped.
+    /// Waits until everything queued is on disk. Discards the write tokens.
     pub(super) async fn flush(&mut self) {
         self.start_writes(true);
         while !self.is_idle() {
@@ -138,7 +140,7 @@ impl DiskQueue {
         }
     }
 
-    /// Stores all that a reset has changed, in the order that `Slots::reset` requires.
+    /// Persists an identity reset in the order that `Slots::reset_identity` requires.
     pub(super) async fn flush_reset(&mut self, id: NodeId) {
         let roster = self.pending_membership.take();
         let is_table_dirty = std::mem::take(&mut self.is_table_dirty);
@@ -151,19 +153,20 @@ impl DiskQueue {
         self.flush().await;
     }
 
-    /// Whether more waits than may.
+    /// Returns whether the queue exceeds `MAX_QUEUED_BYTES`.
     pub(super) fn is_full(&self) -> bool {
         self.queued_bytes > MAX_QUEUED_BYTES
     }
 
-    /// Whether all that was taken is on the disk.
+    /// Returns whether no write is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
         let has_rows = !self.changes.is_empty() || !self.store_tokens.is_empty();
         let has_table = self.is_table_dirty || self.pending_membership.is_some();
         self.store_in_flight.is_none() && self.sync_in_flight.is_none() && !has_rows && !has_table
     }
 
-    /// Begins what can be begun. With `all`, also what nobody waits for.
+    /// Starts queued writes unless one of the same kind is in flight. With `force`, also starts
+    /// writes that nothing waits for.
     pub(super) fn start_writes(&mut self, force: bool) {
         let has_waiters =
             !self.store_tokens.is_empty() || self.changes.entries.len() >= FLUSH_THRESHOLD_ENTRIES;
@@ -183,7 +186,8 @@ impl DiskQueue {
         self.queued_bytes = 0;
         let (backend, health) = (self.backend.clone(), self.health.clone());
         Box::pin(async move {
-            // Without changes only a flush is waited for, and every store before has had its own.
+            // Without changes the tokens only wait for a flush, and every earlier write was flushed
+            // already.
             if !changes.is_empty() {
                 retry_with_backoff(&health, 0, || backend.store(changes.clone())).await;
             }
@@ -208,8 +212,8 @@ impl DiskQueue {
         })
     }
 
-    /// Waits until something that was begun is done; returns what waited for it. Cancel-safe: what
-    /// was begun is kept here.
+    /// Waits for an in-flight write to complete and returns its tokens. Cancel-safe, as the write's
+    /// future is stored in `self`.
     pub(super) async fn next_completion(&mut self) -> Vec<WriteToken> {
         poll_fn(|context| {
             for task in [&mut self.store_in_flight, &mut self.sync_in_flight] {
@@ -226,7 +230,8 @@ impl DiskQueue {
     }
 }
 
-/// Tries for ever: nothing that depends on it has been sent, and rows are safe to repeat.
+/// Retries a write with exponential backoff until it succeeds. Nothing that depends on the write
+/// has been sent yet, and writes are idempotent.
 async fn retry_with_backoff<'a>(
     health: &DiskHealth,
     index: usize,

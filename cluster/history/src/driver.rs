@@ -1,8 +1,8 @@
-//! The task that owns the core: it takes calls, messages and the time, and has the actions done
-//! that follow.
+//! The task that owns the core. It feeds in API calls, peer messages and ticks, and executes the
+//! resulting actions.
 //!
-//! It waits for nothing but what happens next. What must last goes to the disk in the background;
-//! what nodes say goes to bounded lanes; what is for the program goes to a bounded channel.
+//! The task only ever waits for its next input. Disk writes run in the background, messages to
+//! peers go to bounded send queues, and events for the daemon go to a bounded channel.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,33 +30,35 @@ use crate::{
     },
 };
 
-/// How often time is passed to the core. While nothing is under way, the next beat is soon enough.
+/// Interval between ticks while there is pending work. An idle driver uses the slower aligned
+/// timer.
 const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(100);
 const _: () = assert!(
     ALIGNED_TICK.as_millis() <= IDLE_TICK_INTERVAL_MS as u128,
     "the core is to be told sooner"
 );
-/// What is taken in one turn at most; bounds how long the first waits for the last.
+/// Maximum number of inputs per loop iteration, which bounds how long the first input of a batch
+/// waits for the last.
 const MAX_INPUTS_PER_TURN: usize = 1024;
-/// As many as a slot's number can name.
+/// Number of slots: one for each value of `SlotNo`.
 const SLOT_COUNT: u16 = 256;
-/// Entries in one message at most, and their bytes.
+/// Maximum number of entries, and of bytes, in one message between nodes.
 const MAX_CHUNK_ENTRIES: usize = 1024;
 const MAX_CHUNK_BYTES: usize = 1 << 20;
-/// How often others are looked at though gossip says nothing new.
+/// Interval at which the peers' state is re-read even if gossip reports no change.
 const PEER_POLL_INTERVAL_MS: u64 = 1000;
-/// How long a disk may fail before others are to own this node's slots.
+/// Time for which the disk may fail before failover moves this node's slots to other nodes.
 const DISK_FAILOVER_DELAY: Duration = Duration::from_secs(1);
 
-/// Something that was asked of a slot's owner.
+/// A request that is waiting for the slot owner's response.
 pub(super) struct InFlightRequest {
     pub(super) slot: SlotNo,
     pub(super) responder: Responder,
-    /// Bounds what is under way.
+    /// Counts the request against `MAX_IN_FLIGHT_BYTES`.
     _permit: OwnedSemaphorePermit,
 }
 
-/// What the task owns.
+/// State of the driver task.
 pub(super) struct Driver {
     pub(super) core: Slots,
     pub(super) disk: DiskQueue,
@@ -68,7 +70,7 @@ pub(super) struct Driver {
     pub(super) pending: HashMap<u64, InFlightRequest>,
     /// The membership as it was last stored, to log what changes.
     pub(super) membership: Membership,
-    /// Set when this node is to take a new identity before it does anything else.
+    /// Set when this node must take a new identity before doing anything else.
     pub(super) pending_reset: Option<ResetCause>,
     inputs: mpsc::UnboundedReceiver<DriverInput>,
     /// The configured size of the cluster.
@@ -77,7 +79,7 @@ pub(super) struct Driver {
     started_at: Instant,
     last_tick_at: Instant,
     peers_polled_at_ms: u64,
-    /// The deadline of a hand-over, and the caller that waits for it.
+    /// The deadline of a handover, and the caller that waits for it.
     pub(super) handover: Option<(u64, oneshot::Sender<HandoverProgress>)>,
     close_tx: Option<oneshot::Sender<()>>,
 }
@@ -136,14 +138,14 @@ impl Driver {
         }
     }
 
-    /// Runs until it is closed.
+    /// Runs until the driver is closed or all handles are dropped.
     pub(super) async fn run(mut self) {
         self.flush_at_startup().await;
         let tick = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(tick);
         let mut batch = Vec::new();
         loop {
-            // All are cancel-safe.
+            // All branches are cancel-safe.
             tokio::select! {
                 count = self.inputs.recv_many(&mut batch, MAX_INPUTS_PER_TURN) => {
                     if count == 0 {
@@ -180,14 +182,14 @@ impl Driver {
         }
     }
 
-    /// That the newest part may be missing is stored before anything else happens.
+    /// Persists the suspect flags of an unclean shutdown before any input is handled.
     async fn flush_at_startup(&mut self) {
         self.run_actions();
         self.disk.flush().await;
         self.shared.startup_flushed.send_replace(true);
     }
 
-    /// The present.
+    /// Reads the monotonic clock and the wall clock.
     pub(super) fn now(&self) -> ClockReading {
         let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         ClockReading {
@@ -219,7 +221,7 @@ impl Driver {
             false => Availability::Available,
         });
         self.poll_peers();
-        // The core has been told a later time.
+        // Read the clock again, as `poll_peers` may have given the core a later time.
         self.core.tick(self.now());
         self.run_actions();
         self.disk.start_writes(true);
@@ -233,7 +235,7 @@ impl Driver {
         self.report_handover();
     }
 
-    /// Whether nothing is under way that needs the next tick soon.
+    /// Returns whether no pending work needs the next tick soon.
     fn is_idle(&self) -> bool {
         self.core.is_idle()
             && self.notifier.is_overflow_empty()
@@ -243,7 +245,7 @@ impl Driver {
             && self.shared.health.failure().is_none()
     }
 
-    /// Looks who is there, if that may have changed.
+    /// Updates the core's view of the peers if gossip has changed or the poll interval has elapsed.
     fn poll_peers(&mut self) {
         let now = self.now();
         let is_due = now.monotonic_ms >= self.peers_polled_at_ms + PEER_POLL_INTERVAL_MS;
@@ -339,7 +341,8 @@ impl Driver {
                 self.apply_claims(changed);
             }
             PeerMessage::Slot(slot, message) => {
-                // It is said again: then the disk may have caught up.
+                // Drop messages that would add writes while the disk is full or failing. The sender
+                // retries.
                 let is_write = match &*message {
                     SlotMessage::Request { request, .. } => needs_write(request),
                     SlotMessage::Seal { .. }
@@ -397,7 +400,7 @@ impl Driver {
     }
 }
 
-/// Whether a request leads to something that must be stored, whatever is found.
+/// Returns whether a request leads to a write whatever its outcome.
 pub(super) fn needs_write(request: &SlotRequest) -> bool {
     !matches!(
         request,

@@ -1,9 +1,9 @@
-//! Queue of events for the daemon: committed entries, and what else its sockets must hear of, in
-//! order.
+//! Ordered queue of events for the daemon: committed entries and other notifications for its
+//! sockets.
 //!
-//! The driver never waits for whoever takes it. Entries are bounded in bytes: the rooms of what
-//! does not fit are cut, and a slow taker pulls them. All else is told at most once per room, slot
-//! or record at a time, so it may wait here.
+//! The driver never waits for the consumer. Undelivered entries are bounded in bytes; when they
+//! overflow, the feeds of their rooms are interrupted and clients catch up through recovery. Other
+//! events are deduplicated by room, slot or record, so they can safely wait in an overflow queue.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,59 +13,62 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::slots::{Entry, EntryBody, EpochId, Pid, RecordOwner, Room, SlotNo};
 
-/// Messages that may be on their way.
+/// Capacity of the event channel.
 const CHANNEL_CAPACITY: usize = 64 << 10;
-/// Bytes of entries that may be on their way.
+/// Maximum size of the entries that the daemon has not delivered yet.
 const MAX_UNDELIVERED_BYTES: usize = 64 << 20;
-/// Beyond this, whoever emits at this node waits.
+/// Undelivered size above which backpressure makes this node's emitters wait.
 const BACKPRESSURE_BYTES: usize = MAX_UNDELIVERED_BYTES / 2;
-/// What an entry costs besides its payload.
+/// Estimated memory overhead of one entry.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Something for the sockets of this node. Told in order.
+/// A notification for this node's sockets. Events arrive in order.
 #[derive(Debug)]
 pub enum HistoryEvent {
-    /// Committed entries of rooms that are listened to. A socket takes those of its rooms that are
-    /// after where its room began.
+    /// Committed entries of subscribed rooms. A socket receives those of its own rooms that are
+    /// after the position at which it joined.
     Deliver {
-        /// Of which slot.
+        /// Slot that the entries belong to.
         slot: SlotNo,
-        /// Rising.
+        /// Entries in ascending order.
         entries: Vec<Arc<Entry>>,
-        /// Counts them as not delivered until it is dropped.
+        /// Counts the entries as undelivered until it is dropped.
         guard: DeliveryGuard,
     },
-    /// What follows in a room cannot be proved to be all: the transports of its sockets are to be
-    /// closed. Those who still listen must [listen](super::History::listen) again.
+    /// A room's feed cannot continue without a possible gap. The daemon must close the transports
+    /// of the room's sockets; remaining subscribers must [subscribe](super::History::subscribe)
+    /// again.
     FeedInterrupted {
-        /// Of which slot.
+        /// Slot of the room.
         slot: SlotNo,
-        /// The room.
+        /// The interrupted room.
         room: Room,
     },
-    /// A connection's record has another home: its socket is to be closed.
+    /// Another connection has taken over a recovery record. The daemon must close the previous
+    /// owner's socket.
     RecordEvicted {
-        /// The record.
+        /// Private session id of the record.
         pid: Pid,
-        /// The home that lost it.
+        /// The connection that lost the record.
         record_owner: RecordOwner,
     },
-    /// Another epoch is open: homes put their records of this slot again.
+    /// A slot has a new epoch. Connections must rewrite their records that are stored in this slot.
     EpochChanged {
-        /// Of which slot.
+        /// The affected slot.
         slot: SlotNo,
-        /// Which.
+        /// The new epoch.
         epoch: EpochId,
     },
-    /// Places in a slot will soon be too old to be proved: homes put the records again that have
-    /// rooms of this slot, wherever the records are. In time; no client waits for it.
+    /// Positions in a slot will soon be too old to verify. Connections must rewrite every record
+    /// that has a room in this slot, wherever the record is stored. Not urgent: no client waits for
+    /// it.
     RenewRecords {
-        /// Which.
+        /// The affected slot.
         slot: SlotNo,
     },
 }
 
-/// What is told at most once at a time.
+/// Identifies events of which only the latest needs to stay in the overflow queue.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum DedupKey {
     FeedInterrupted(SlotNo, Room),
@@ -75,7 +78,7 @@ enum DedupKey {
 }
 
 impl HistoryEvent {
-    /// A later one makes an earlier one needless; none for entries.
+    /// Returns the key under which a later event replaces this one. Entries have none.
     fn dedup_key(&self) -> Option<DedupKey> {
         match self {
             Self::FeedInterrupted { slot, room } => {
@@ -91,12 +94,13 @@ impl HistoryEvent {
     }
 }
 
-/// Bytes that are not delivered yet.
+/// Tracks the entries that were queued for the daemon and are not delivered yet.
 #[derive(Debug, Default)]
 pub(super) struct DeliveryTracker {
     bytes: AtomicUsize,
     below_limit: Notify,
-    /// How many messages with entries were told, and up to which they are delivered.
+    /// Number of entry batches sent to the daemon. The next field is the latest batch that it
+    /// delivered.
     sent_batches: AtomicU64,
     delivered_batches: AtomicU64,
     progress: Notify,
@@ -107,7 +111,7 @@ impl DeliveryTracker {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Waits while there is much. Cancel-safe.
+    /// Waits while more than `BACKPRESSURE_BYTES` are undelivered. Cancel-safe.
     pub(super) async fn wait_for_capacity(&self) {
         while self.bytes() > BACKPRESSURE_BYTES {
             let below_limit = self.below_limit.notified();
@@ -117,7 +121,7 @@ impl DeliveryTracker {
         }
     }
 
-    /// Waits until all that is told by now is delivered. Cancel-safe.
+    /// Waits until every batch sent so far is delivered. Cancel-safe.
     pub(super) async fn wait_delivered(&self) {
         let target = self.sent_batches.load(Ordering::Acquire);
         loop {
@@ -130,11 +134,11 @@ impl DeliveryTracker {
     }
 }
 
-/// The share of some entries in what is not delivered.
+/// Counts a batch of entries as undelivered until it is dropped.
 #[derive(Debug)]
 pub struct DeliveryGuard {
     bytes: usize,
-    /// Which message it is.
+    /// Sequence number of the batch.
     batch_no: u64,
     tracker: Arc<DeliveryTracker>,
 }
@@ -165,11 +169,12 @@ impl Drop for DeliveryGuard {
     }
 }
 
-/// The driver's end.
+/// The driver's sending end of the event queue.
 pub(super) struct Notifier {
     tx: mpsc::Sender<HistoryEvent>,
     undelivered: Arc<DeliveryTracker>,
-    /// What did not fit, by when it came. Nothing else is told before it.
+    /// Events that did not fit in the channel, in arrival order. They are sent before any newer
+    /// event.
     overflow: BTreeMap<u64, HistoryEvent>,
     last_overflow_no: u64,
     overflow_index: HashMap<DedupKey, u64>,
@@ -188,7 +193,7 @@ impl Notifier {
         (notifier, rx)
     }
 
-    /// Hands on entries, or gives back those that do not fit.
+    /// Queues entries for the daemon, or returns them if they do not fit.
     pub(super) fn deliver(
         &mut self,
         slot: SlotNo,
@@ -199,7 +204,7 @@ impl Notifier {
             .map(|entry| ENTRY_OVERHEAD_BYTES + payload_size(entry))
             .sum();
         self.drain_overflow();
-        // One that is too long by itself still goes, alone.
+        // An oversized batch is still accepted if nothing else is undelivered.
         let waiting = self.undelivered.bytes();
         if !self.overflow.is_empty() || (waiting > 0 && waiting + bytes > MAX_UNDELIVERED_BYTES) {
             return Err(entries);
@@ -216,7 +221,8 @@ impl Notifier {
         Ok(())
     }
 
-    /// Tells anything else, now or later.
+    /// Sends an event other than entries. If the channel is full, the event waits in the overflow
+    /// queue.
     pub(super) fn notify(&mut self, event: HistoryEvent) {
         self.drain_overflow();
         if !self.overflow.is_empty() {
@@ -236,12 +242,11 @@ impl Notifier {
         self.overflow.insert(self.last_overflow_no, event);
     }
 
-    /// Whether the program has taken all.
     pub(super) fn is_overflow_empty(&self) -> bool {
         self.overflow.is_empty()
     }
 
-    /// Tells what can be told of what did not fit.
+    /// Moves overflowed events into the channel while it has capacity.
     pub(super) fn drain_overflow(&mut self) {
         while !self.overflow.is_empty() {
             let Ok(permit) = self.tx.try_reserve() else {

@@ -1,5 +1,5 @@
-//! PURE: a node's state in gossip: its id, whether it can hold slots, and those that it owns.
-//! Written as texts, and read from them.
+//! PURE: a node's gossip state (its id, availability and owned slots), encoded as key-value
+//! strings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,28 +11,29 @@ use crate::slots::{EpochId, NodeId, OwnershipClaim, RosterId, SlotNo};
 
 const BOOT_KEY: &str = "boot";
 const PREVIOUS_BOOT_KEY: &str = "previous-boot";
-/// Lineage and version of the node's roster. Versions without agreed rosters lack it.
+/// Key for the lineage and version of the node's roster. Absent in versions without agreed rosters.
 const ROSTER_KEY: &str = "roster";
-/// One text for each live boot whose disk is outdated; its value is that node's id.
+/// Prefix of one key per live boot with an outdated disk. The value is that node's id.
 const OUTDATED_PREFIX: &str = "outdated/";
 const AVAILABILITY_KEY: &str = "holds";
-/// There if the node knows `Message::Ahead`, as earlier versions do not.
+/// Key that is present if the node supports `SlotMessage::EarlyNotify`. Earlier versions do not.
 const EARLY_NOTIFY_KEY: &str = "ahead";
-/// One text for each owned slot; its value is the epoch.
+/// Prefix of one key per owned slot. The value is the epoch.
 const SLOT_PREFIX: &str = "slot/";
-/// Prefix of a claim whose epoch is not kept. Earlier versions read it as the counter's sign.
+/// Prefix of a claim whose epoch is not quorum-committed. Earlier versions parse it as the
+/// counter's sign.
 const NO_QUORUM_PREFIX: &str = "+";
 const FLAG_VALUE: &str = "yes";
 
-/// Whether a node is to hold slots.
+/// Whether a node is available to hold slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Availability {
-    /// It is.
+    /// The node can own and follow slots.
     Available,
-    /// It is not, but it can answer for what it has.
+    /// The node takes no slots, but still answers requests for the data that it has.
     #[default]
     Unavailable,
-    /// Its disk fails: it cannot.
+    /// The node's disk is failing, so it cannot take part at all.
     DiskFailing,
 }
 
@@ -51,34 +52,34 @@ impl Availability {
     }
 }
 
-/// What gossip tells of a node's recoverable rooms.
+/// The state of recoverable rooms that a node publishes by gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GossipedNode {
-    /// Its id, which is kept with its data.
+    /// The node's id, which is stored with its data.
     pub(crate) id: NodeId,
-    /// Which start with this id: see `HistoryConfig`.
+    /// The node's current boot; see `HistoryConfig::boot`.
     pub(crate) boot: u64,
-    /// The boot that last used its data, if known.
+    /// The boot that last used the node's data, if known.
     pub(crate) previous_boot: Option<u64>,
-    /// Its roster; none if its version has no agreed rosters.
+    /// The node's roster, or `None` if it runs a version without agreed rosters.
     pub(crate) roster: Option<RosterId>,
-    /// Boots of other nodes that it rejects, as their disks are outdated.
+    /// Boots of other nodes that this node rejects because their disks are outdated.
     pub(crate) outdated_boots: BTreeSet<(NodeId, u64)>,
-    /// Whether it is to hold slots.
     pub(crate) availability: Availability,
-    /// Which slots it owns.
+    /// Claims on the slots that the node owns.
     pub(crate) claims: BTreeMap<SlotNo, OwnershipClaim>,
-    /// Ids that it will not hear again.
+    /// Ids of permanently removed nodes, whose messages the node ignores.
     pub(crate) forgotten: BTreeSet<NodeId>,
 }
 
 impl GossipedNode {
-    /// As it is gossiped. The id comes last: whoever knows it knows the rest.
+    /// Encodes the state as gossip entries. The id comes last, so a peer that has it has all the
+    /// others.
     pub(crate) fn to_entries(&self) -> GossipEntries {
         self.entries_with_id_key(DATA_ID_KEY)
     }
 
-    /// The same of a node that has left, and holds nothing any more.
+    /// Encodes the state of a node that has left and no longer holds slots.
     pub(crate) fn to_final_entries(&self) -> GossipEntries {
         self.entries_with_id_key(LAST_DATA_ID_KEY)
     }
@@ -128,7 +129,8 @@ impl GossipedNode {
         entries
     }
 
-    /// Reads what [`GossipedNode::texts`] has made; none if that has not come whole.
+    /// Decodes the output of [`GossipedNode::to_entries`]. Returns `None` if the entries are
+    /// incomplete.
     pub(crate) fn from_entries(entries: &BTreeMap<String, String>) -> Option<Self> {
         let hex = |text: &str| u64::from_str_radix(text, 16).ok();
         let claim = |(name, value): (&String, &String)| {
@@ -179,7 +181,7 @@ impl GossipedNode {
     }
 }
 
-/// Whether a node with these texts knows `Message::Ahead`.
+/// Returns whether the node with these gossip entries supports `SlotMessage::EarlyNotify`.
 pub(crate) fn supports_early_notify(entries: &BTreeMap<String, String>) -> bool {
     entries.contains_key(EARLY_NOTIFY_KEY)
 }

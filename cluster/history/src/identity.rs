@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::slots::NodeId;
 
-/// Time for which an earlier boot must stay alive before this one counts as its clone. Longer than
-/// gossip takes to notice a death, so that a quick restart under another name is not mistaken.
+/// Time for which an earlier boot must stay alive before this one counts as its clone. Exceeds
+/// gossip's failure detection time, so that a quick restart under another name is not mistaken for
+/// a clone.
 const CLONE_AFTER_MS: u64 = 4000;
 /// Time for which the latest boot of an absent node is remembered.
 const BOOT_RETENTION_MS: u64 = 24 * 3_600_000;
@@ -19,7 +20,7 @@ const BOOT_RETENTION_MS: u64 = 24 * 3_600_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Boot {
     pub(crate) id: NodeId,
-    /// Rises with each start.
+    /// Increases with each start.
     pub(crate) number: u64,
     /// The boot that last used the disk, if known.
     pub(crate) previous: Option<u64>,
@@ -30,23 +31,23 @@ pub(crate) struct Boot {
 pub(crate) struct Identities {
     /// The boot that acts under each id, apart from this node's own id.
     pub(crate) accepted: BTreeMap<NodeId, u64>,
-    /// Live boots with an outdated disk. Gossip tells them so.
+    /// Live boots with an outdated disk. They learn this from gossip.
     pub(crate) outdated: BTreeSet<(NodeId, u64)>,
     /// Whether an earlier boot with this node's id is alive. This node must then stay passive.
     pub(crate) is_contested: bool,
-    /// Whether that has lasted so long that this node needs a new identity.
+    /// Whether the id has been contested for so long that this node needs a new identity.
     pub(crate) is_clone: bool,
 }
 
 impl Identities {
-    /// Whether messages from this boot of another node are to be handled.
+    /// Returns whether messages from this boot of another node should be handled.
     pub(crate) fn accepts(&self, id: NodeId, boot: u64) -> bool {
         let is_other_boot = self.accepted.get(&id).is_some_and(|it| *it != boot);
         !(self.is_contested || is_other_boot || self.outdated.contains(&(id, boot)))
     }
 }
 
-/// Remembers the boots that were seen.
+/// Detects cloned and outdated disks by remembering each node's latest boot.
 #[derive(Debug, Default)]
 pub(crate) struct CloneDetector {
     /// The accepted boot of each node, and when it was last seen.
@@ -55,7 +56,7 @@ pub(crate) struct CloneDetector {
 }
 
 impl CloneDetector {
-    /// Decides which of the `live` boots of other processes count.
+    /// Decides which of the `live` boots of other processes are accepted.
     pub(crate) fn check(&mut self, own: Boot, live: &[Boot], now_ms: u64) -> Identities {
         let mut found = Identities::default();
         for boot in live {

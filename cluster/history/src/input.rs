@@ -1,4 +1,4 @@
-//! Messages to the driver: calls of the daemon, and what peers say.
+//! Inputs of the driver task: API calls from the daemon and messages from peers.
 
 use std::time::Duration;
 
@@ -10,58 +10,59 @@ use super::{AppendReceipt, HistoryError};
 use crate::links::InboundMessage;
 use crate::slots::{HandoverProgress, NodeId, Position, Room, SlotNo, SlotRequest, SlotResponse};
 
-/// Something for the driver. What weighs something comes with a permit, which bounds the queue.
+/// A message to the driver. Inputs that carry a payload hold a permit, which bounds the queue.
 pub(super) enum DriverInput {
-    /// Something for a slot's owner to do.
+    /// A request for a slot's owner.
     Request {
         slot: SlotNo,
         request: Box<SlotRequest>,
         responder: Responder,
         permit: OwnedSemaphorePermit,
     },
-    /// Somebody wants to listen to a room.
+    /// Subscribes to a room.
     Subscribe {
         slot: SlotNo,
         room: Room,
         tx: SubscribeSender,
     },
-    /// Somebody does not any more. There are as many as were joined.
+    /// Ends a subscription. Sent once for each `Subscribe`.
     Unsubscribe {
         slot: SlotNo,
         room: Room,
         feed: FeedHandle,
     },
-    /// Up to where has a room been delivered? None if it is not this feed's any more.
+    /// Queries the position up to which a room has been delivered. The reply is `None` if `feed` is
+    /// no longer the room's current feed.
     FeedPosition {
         slot: SlotNo,
         room: Room,
         feed: FeedHandle,
         tx: oneshot::Sender<Option<Position>>,
     },
-    /// A peer said something.
+    /// A message from a peer.
     PeerMessage(InboundMessage),
-    /// A node will not come back.
+    /// Permanently removes a node that will not return.
     ForgetNode {
         node: NodeId,
         done: oneshot::Sender<bool>,
     },
-    /// Let others own this node's slots.
+    /// Hands this node's slots over to other nodes.
     HandOver {
         timeout: Duration,
         done: oneshot::Sender<HandoverProgress>,
     },
-    /// What is known of each slot.
+    /// Queries the status of every slot.
     Status(oneshot::Sender<Vec<SlotStatus>>),
-    /// Which nodes are counted.
+    /// Queries the roster.
     Roster(oneshot::Sender<RosterStatus>),
-    /// Store what is to be stored, and end.
+    /// Flushes pending writes and stops the driver.
     Close(oneshot::Sender<()>),
 }
 
-/// Who waits for an answer.
+/// The channel on which a request's response is returned.
 pub(super) enum Responder {
-    /// An emitter.
+    /// Returns a receipt to an emitter.
     Append(oneshot::Sender<Result<AppendReceipt, HistoryError>>),
-    /// Anybody else.
+    /// Returns the unconverted response, for all other requests.
     Raw(oneshot::Sender<SlotResponse>),
 }

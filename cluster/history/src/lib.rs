@@ -1,36 +1,37 @@
-//! Recoverable rooms: events that a client gets though it was away, from whichever nodes have them.
+//! Recoverable rooms: a replicated event log from which a reconnecting client gets what it missed.
 //!
-//! What is promised and by which rules is in `docs/recovery.md`: read that first. [`slots`] has the rules, without clock,
-//! randomness or I/O; the other modules carry them out, on a disk and with the nodes of a cluster.
+//! Read `docs/recovery.md` first; it defines the terms, guarantees and rules. [`slots`] implements
+//! the rules without clock, randomness or I/O. The other modules connect it to the disk, the cluster
+//! and the daemon.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | [`slots`] | PURE: who owns a slot, what an append promises, how listeners and clients are fed |
-//! | `sim` | many nodes and clients on one thread, in virtual time, from a seed |
-//! | `config` | what a node must know |
-//! | `store` | the trait by which the daemon stores what must be kept |
-//! | `driver`, `actions` | the one task that owns the core: what happened, then what follows |
-//! | `input` | messages to it |
-//! | `order` | PURE: what was committed together, in the order in which it was submitted |
-//! | `disk` | queue of writes to the store; what fails is tried again |
-//! | `rooms` | which rooms are listened to here |
-//! | `events` | queue of events for the daemon, bounded in bytes |
-//! | `calls` | calls of the daemon |
+//! | [`slots`] | PURE: slot ownership, failover, replication, feeds and recovery |
+//! | `sim` | deterministic simulation of many nodes and clients in virtual time |
+//! | `config` | configuration of a node |
+//! | `store` | the storage trait that the daemon implements |
+//! | `driver`, `actions` | the task that owns the core: passes it inputs, executes its actions |
+//! | `input` | messages to the driver |
+//! | `order` | PURE: sorts entries that were committed together into submission order |
+//! | `disk` | write queue with retries and backoff |
+//! | `rooms` | this node's room subscriptions |
+//! | `events` | event queue for the daemon, with backpressure |
+//! | `api` | the API that the daemon calls |
 //! | `recover` | recovery of a client |
-//! | `peers` | who is there, and the ways to them |
-//! | `links`, `gossip` | what nodes say to each other, on links and by gossip |
-//! | `claims` | PURE: who says that it owns which slot |
-//! | `identity` | PURE: which nodes run on a copy of another's data |
-//! | `membership` | the driver's side of the roster: logging, new identities, hand-over |
-//! | `figures` | what an operator can see |
+//! | `peers` | liveness of the other nodes, and sending to them |
+//! | `links`, `gossip` | encoding for links and for gossip |
+//! | `claims` | PURE: the other nodes' ownership claims |
+//! | `identity` | PURE: detection of cloned disks |
+//! | `membership` | the driver's side of the roster: logging, new identities, handover |
+//! | `metrics` | status and metrics |
 //!
-//! What it promises its neighbours:
+//! Guarantees:
 //!
-//! - **One node is the same code.** Without a cluster it owns all slots at once.
-//! - **What is answered is stored.** A disk that fails is tried for ever; meanwhile emits of this
-//!   node are turned away at once.
-//! - **Nothing grows without bound.** Requests and messages have permits for their bytes, told
-//!   entries are counted until they are delivered.
+//! - **A single node runs the same code.** Without a cluster it owns all slots immediately.
+//! - **Acknowledged writes are stored.** A failing disk is retried forever; meanwhile this node's
+//!   emits are rejected immediately.
+//! - **All queues are bounded.** Requests and messages hold permits for their size, and entries are
+//!   counted until the daemon has delivered them.
 
 mod actions;
 mod api;
@@ -82,46 +83,48 @@ pub use rooms::RoomSubscription;
 use rooms::Subscriptions;
 pub use store::{HistoryStore, HistoryStoreError};
 
-/// Bytes of requests of this node that may be under way. Beyond them, whoever asks waits. Some
-/// thousands of appends: more would not go faster, and the last would wait for too long.
+/// Maximum total size of this node's in-flight requests; above it, callers wait (backpressure).
+/// This allows a few thousand appends. More would add latency without raising throughput.
 const MAX_IN_FLIGHT_BYTES: usize = 8 << 20;
 
-/// An event that is on the log.
+/// Receipt for an event that is committed to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendReceipt {
-    /// The room's slot.
+    /// Slot of the event's room.
     pub slot: SlotNo,
-    /// Where it is.
+    /// Position of the event in the slot's log.
     pub position: Position,
-    /// How many nodes hold it.
+    /// Number of nodes that store the event.
     pub replica_count: u8,
-    /// Whether it is on the branch that goes on, or clients will be told.
+    /// Whether the epoch is quorum-committed, so that the event is on the surviving branch. If not,
+    /// and the event is lost, the room's clients are notified.
     pub quorum_committed: bool,
 }
 
-/// Why something was not done.
+/// Error returned by `History` operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HistoryError {
-    /// Nobody did it in time, or this node's disk fails. The outcome is unknown: an emit is to be
-    /// repeated with its id.
+    /// No slot owner responded in time, or this node's disk is failing. The outcome is unknown, so
+    /// retry an emit with the same id.
     #[error("no owner did it in time")]
     Unavailable,
-    /// The record has another home, or is unknown. Nothing was changed, unless both homes were
-    /// found to have it: then it is gone.
+    /// The record is unknown or belongs to another connection. Nothing was changed, unless two
+    /// connections turned out to own the record, in which case it was deleted.
     #[error("the record has another home, or is unknown")]
     RecordLost,
-    /// What followed a position is not known; or a node was to forget itself. Nothing was changed.
+    /// The history after a position is unavailable, or a node was asked to forget itself. Nothing
+    /// was changed.
     #[error("what followed the position is not known")]
     Invalid,
-    /// It is longer than what nodes send each other. Nothing was changed.
+    /// The event or its room's name exceeds the size limit. Nothing was changed.
     #[error("it is too long")]
     TooLarge,
-    /// This node stops. The outcome is unknown.
+    /// This node is shutting down. The outcome is unknown.
     #[error("the node stops")]
     Closed,
 }
 
-/// What handles and the driver share.
+/// State shared by the `History` handles and the driver.
 #[derive(Debug)]
 struct Shared {
     undelivered: Arc<DeliveryTracker>,
@@ -129,13 +132,13 @@ struct Shared {
     metrics: Metrics,
     in_flight_bytes: Arc<Semaphore>,
     startup_flushed: watch::Sender<bool>,
-    /// This node's id, which a reset changes.
+    /// This node's id, which changes on an identity reset.
     node_id: AtomicU64,
     /// Whether the node is a voter, or has no prospect of becoming one soon.
     joined: watch::Sender<bool>,
 }
 
-/// This node's recoverable rooms: a cheap handle.
+/// Handle to this node's recoverable rooms. Cheap to clone.
 #[derive(Clone)]
 pub struct History {
     shared: Arc<Shared>,
@@ -144,9 +147,11 @@ pub struct History {
 }
 
 impl History {
-    /// Starts to keep recoverable rooms; alone, or with the nodes of a cluster. What is told must
-    /// be taken, and by nobody who waits for an emit; it ends with the task behind this. Must be
-    /// called within a tokio runtime.
+    /// Spawns the driver, standalone or as part of `cluster`, and returns a handle and the event
+    /// queue.
+    ///
+    /// The queue must be consumed, by a task that never waits for an emit. It closes when the
+    /// driver stops. Must be called within a tokio runtime.
     pub fn start(
         config: HistoryConfig,
         store: Arc<dyn HistoryStore>,
@@ -180,7 +185,7 @@ impl History {
         tokio::spawn(driver.run());
         (history, events)
     }
-    /// What hands on what peers say. It does not keep the driver alive.
+    /// Returns a callback that forwards peer messages to the driver without keeping it alive.
     fn inbound_handler(&self) -> InboundHandler {
         let inputs = self.inputs.downgrade();
         Arc::new(move |inbound| {

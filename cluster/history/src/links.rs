@@ -1,8 +1,7 @@
-//! Messages between nodes about recoverable rooms, on the cluster's links. They may be lost, and
-//! are then repeated.
+//! Framing of this crate's messages on the cluster's links. Messages may be lost; senders retry.
 //!
-//! Each frame begins with its kind. The first says which node speaks, by the id that is kept with
-//! its data; gossip may not have told it yet.
+//! Each frame starts with a kind byte. The first frame on a link carries the sender's persistent
+//! node id, which gossip may not have delivered yet.
 
 use std::{
     io,
@@ -25,37 +24,37 @@ const FRAME_SENDER_ID: u8 = 0;
 const FRAME_SLOT_MESSAGE: u8 = 1;
 const FRAME_CLAIMS: u8 = 2;
 
-/// A claim on the wire: slot, epoch, state.
+/// Encoded size of a claim: slot, epoch and state.
 const CLAIM_BYTES: usize = 18;
-/// States of a claim. Earlier versions read all but `CLOSED` as open.
+/// States of a claim. Earlier versions treat everything but `CLAIM_CLOSED` as open.
 const CLAIM_CLOSED: u8 = 0;
 const CLAIM_OPEN: u8 = 1;
 const CLAIM_OPEN_NO_QUORUM: u8 = 2;
 
-/// Which slots a node has opened, or closed, in which epoch.
+/// Claims that a node has opened (`true`) or closed (`false`), each with its slot.
 pub(crate) type ClaimUpdates = Vec<(SlotNo, OwnershipClaim, bool)>;
 
-/// What a peer said.
+/// A decoded message from a peer.
 pub(crate) enum PeerMessage {
-    /// Something about a slot.
+    /// A protocol message about one slot.
     Slot(SlotNo, Box<SlotMessage>),
-    /// What it owns, or does not own any more.
+    /// Changes to the slots that the peer owns.
     Claims(ClaimUpdates),
 }
 
-/// Something that a start of a node said. The permit is kept until that is taken.
+/// A peer's message with the sender's id and boot. Holds a permit until it has been handled.
 pub(crate) struct InboundMessage {
     pub(crate) from: (NodeId, u64),
     pub(crate) payload: PeerMessage,
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
-/// Whom it is told that a peer said something.
+/// Callback for messages from peers.
 pub(crate) type InboundHandler = Arc<dyn Fn(InboundMessage) + Send + Sync>;
 
-/// What this node says on links, and whom it tells what it hears there.
+/// Plugs into the cluster's links: greets new links and passes inbound messages to a handler.
 pub(crate) struct HistoryExtension {
-    /// What was last told of this node.
+    /// This node's most recently published state.
     local_state: Mutex<GossipedNode>,
     handler: InboundHandler,
 }
@@ -68,7 +67,7 @@ impl HistoryExtension {
         }
     }
 
-    /// New links begin with this.
+    /// Sets the state with which new links are greeted.
     pub(crate) fn set_local_state(&self, local_state: GossipedNode) {
         *self
             .local_state
@@ -78,7 +77,7 @@ impl HistoryExtension {
 }
 
 impl Extension for HistoryExtension {
-    /// What it owned before there was this link; what has changed since comes on the lane.
+    /// Sends this node's id and current claims. Later changes follow through the send queue.
     fn initial_frames(&self) -> Vec<Bytes> {
         let local_state = self
             .local_state
@@ -103,9 +102,9 @@ impl Extension for HistoryExtension {
     }
 }
 
-/// What is heard on one link.
+/// Decodes the frames of one link.
 struct LinkListener {
-    /// Which start of which node speaks, once it has said.
+    /// The sender's id and boot, once it has announced them.
     from: Option<(NodeId, u64)>,
     handler: InboundHandler,
 }
@@ -129,7 +128,7 @@ impl FrameListener for LinkListener {
                 None => return Ok(true),
             },
             FRAME_CLAIMS => PeerMessage::Claims(decode_claims(frame)?),
-            // Of a later version.
+            // Skip frame kinds of later versions.
             _ => return Ok(true),
         };
         (self.handler)(InboundMessage {
@@ -145,7 +144,7 @@ fn invalid_data(error: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
-/// A message as a frame of the lane.
+/// Encodes a slot message as a length-prefixed frame.
 pub(crate) fn encode_message(slot: SlotNo, message: &SlotMessage) -> Bytes {
     let message = message.encode(slot);
     let mut frame = BytesMut::with_capacity(5 + message.len());
@@ -155,7 +154,7 @@ pub(crate) fn encode_message(slot: SlotNo, message: &SlotMessage) -> Bytes {
     frame.freeze()
 }
 
-/// Claims as a frame of the lane.
+/// Encodes claim updates as a length-prefixed frame.
 pub(crate) fn encode_claims(claims: &[(SlotNo, OwnershipClaim, bool)]) -> Bytes {
     let mut frame = BytesMut::with_capacity(1 + CLAIM_BYTES * claims.len());
     frame.put_u8(FRAME_CLAIMS);
@@ -180,7 +179,7 @@ pub(crate) fn encode_claims(claims: &[(SlotNo, OwnershipClaim, bool)]) -> Bytes 
     length_prefixed(&frame)
 }
 
-/// The frame that says who sends the following ones.
+/// Encodes the frame that identifies the sender of all following frames.
 pub(crate) fn encode_sender_id(id: NodeId, boot: u64) -> Bytes {
     let mut frame = BytesMut::with_capacity(17);
     frame.put_u8(FRAME_SENDER_ID);

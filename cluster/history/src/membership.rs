@@ -1,5 +1,5 @@
-//! The driver's side of membership: it logs and gossips changes of the roster, gives the node a new
-//! identity, and reports on joining and on the hand-over.
+//! The driver's side of membership: logs and gossips roster changes, gives the node a new identity,
+//! and reports progress of joining and of the handover.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +8,7 @@ use super::driver::Driver;
 use crate::slots::{Membership, NodeId, ResetCause};
 
 impl Driver {
-    /// How many nodes the cluster has, as far as is known here.
+    /// Returns the roster's size or the configured cluster size, whichever is greater.
     pub(super) fn cluster_size(&self) -> u64 {
         self.configured_size
             .max(self.membership.voters.len() as u64)
@@ -17,7 +17,7 @@ impl Driver {
     pub(super) fn on_membership_changed(&mut self, membership: Membership) {
         let before = std::mem::replace(&mut self.membership, membership);
         let (counted, version) = (&self.membership.voters, self.membership.roster_id().version);
-        // A provisional roster fills up at every first start; that is no news.
+        // A provisional roster fills up on every first start, which is not worth logging.
         let added = counted
             .difference(&before.voters)
             .filter(|_| version > 0)
@@ -59,7 +59,7 @@ impl Driver {
         joined.send_if_modified(|known| std::mem::replace(known, has_joined) != has_joined);
     }
 
-    /// Responds to the caller of a hand-over once that is finished or out of time.
+    /// Responds to the caller of a handover once it has finished or timed out.
     pub(super) fn report_handover(&mut self) {
         let (now_ms, Some(progress)) = (self.now().monotonic_ms, self.core.handover_progress())
         else {

@@ -6,85 +6,85 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub use crate::slots::OwnedSlotStatus;
 use crate::slots::{EpochId, NodeId, SlotNo};
 
-/// A slot, as one node knows it.
+/// One node's view of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotStatus {
-    /// Which.
+    /// The slot's number.
     pub slot: SlotNo,
-    /// Whoever is taken for the owner: its id, and its name if it is there.
+    /// The presumed owner's id, and its name if it is alive.
     pub owner: Option<(NodeId, Option<Arc<str>>)>,
-    /// Since which epoch.
+    /// The owner's epoch.
     pub epoch: Option<EpochId>,
-    /// What the owner knows of it, if that is this node.
+    /// Details that are available only if this node is the owner.
     pub owned: Option<OwnedSlotStatus>,
-    /// Bytes of memory that this node's copy of its log takes, as the limit for all slots counts them.
+    /// Memory used by this node's replica of the log, as counted against the node's memory limit.
     pub memory_bytes: u64,
 }
 
-/// The nodes that the cluster is taken to have.
+/// The roster as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RosterStatus {
-    /// All that count towards a quorum.
+    /// Nodes that count towards a quorum.
     pub nodes: Vec<RosterMember>,
-    /// How many the cluster has: these, or as many as are configured.
+    /// Number of roster members or the configured cluster size, whichever is greater.
     pub cluster_size: u64,
-    /// How many of them must know who holds a slot.
+    /// Number of voters that must store an epoch's assignment.
     pub quorum: u64,
     /// The version of the agreed roster; 0 while the roster is provisional.
     pub version: u32,
 }
 
-/// A node that is counted.
+/// A node that counts towards a quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RosterMember {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its name, if it was there since this node's start.
+    /// The node's name, if it has been seen since this node started.
     pub name: Option<Arc<str>>,
-    /// Whether it is there.
+    /// Whether the node is alive.
     pub alive: bool,
-    /// Whether it is to hold slots.
+    /// Whether the node is ready to hold slots.
     pub ready: bool,
 }
 
-/// Figures of a node since its start, and as of now.
+/// A node's counters since startup, and its current gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryStats {
-    /// Slots that were opened here.
+    /// Number of times that this node became the owner of a slot.
     pub slots_opened: u64,
-    /// Attempts that came to nothing.
+    /// Attempts to open a slot that were aborted.
     pub opens_aborted: u64,
-    /// Epochs that began without anything from before.
+    /// Epochs that started without the slot's earlier history.
     pub history_resets: u64,
     /// Gaps that were appended here for events that were lost with a branch.
     pub gaps: u64,
     /// Rooms with events that were accepted here without a quorum and are not confirmed yet.
     pub unconfirmed_rooms: u64,
-    /// Rooms whose listeners were cut off.
+    /// Room feeds that were interrupted.
     pub rooms_interrupted: u64,
-    /// Emits and changes of records, made here, that nobody did in time, or that were turned away.
+    /// Emits and record changes from this node that timed out or were rejected.
     pub requests_rejected: u64,
-    /// Emits of this node that were answered as kept.
+    /// Emits from this node that were acknowledged as quorum-committed.
     pub emits_with_quorum: u64,
-    /// Emits of this node that were answered as not kept.
+    /// Emits from this node that were acknowledged without a quorum.
     pub emits_without_quorum: u64,
-    /// Slots that this node owns now.
+    /// Slots that this node currently owns.
     pub owned_slots: u64,
-    /// Those of them with fewer copies than there should be, or of which no quorum knows.
+    /// Owned slots that have too few replicas or whose epoch is not quorum-committed.
     pub under_replicated_slots: u64,
-    /// Slots that this node is opening now.
+    /// Slots that this node is currently opening.
     pub opening_slots: u64,
-    /// How long it took to own the latest slot, milliseconds since the first attempt.
+    /// Time from the first attempt to ownership, for the most recently opened slot.
     pub last_open_duration_ms: u64,
-    /// The longest that it ever took.
+    /// Longest time that opening a slot has taken.
     pub max_open_duration_ms: u64,
-    /// Bytes of entries that the program has not delivered yet.
+    /// Size of the entries that the daemon has not delivered yet.
     pub undelivered_bytes: u64,
-    /// Messages of peers that were dropped as this node's disk did not keep up.
+    /// Messages to peers that were dropped because a peer did not keep up.
     pub dropped_messages: u64,
 }
 
-/// Figures that the driver and handles add to.
+/// Statistics shared by the driver and the `History` handles.
 #[derive(Debug, Default)]
 pub(super) struct Metrics(Mutex<HistoryStats>);
 
@@ -94,12 +94,13 @@ impl Metrics {
     }
 }
 
-/// Which slots this node owns or is opening, as the core's actions say.
+/// Tracks which slots this node owns or is opening, based on the core's actions.
 #[derive(Debug, Default)]
 pub(super) struct OwnershipTracker {
-    /// How many copies there are, and whether a quorum knows of them.
+    /// For each owned slot, its number of replicas and whether its epoch is quorum-committed.
     pub(super) owned: BTreeMap<SlotNo, (usize, bool)>,
-    /// Since when, and whether an attempt is under way.
+    /// For each slot being opened, the time of the first attempt and whether an attempt is in
+    /// progress.
     opening: BTreeMap<SlotNo, (u64, bool)>,
 }
 
@@ -108,7 +109,7 @@ impl OwnershipTracker {
         self.opening.entry(slot).or_insert((now_ms, true)).1 = true;
     }
 
-    /// The attempt came to nothing.
+    /// Records that an attempt to open the slot was aborted.
     pub(super) fn record_aborted(&mut self, slot: SlotNo, metrics: &Metrics) {
         metrics.lock().opens_aborted += 1;
         if let Some(opening) = self.opening.get_mut(&slot) {
@@ -116,7 +117,7 @@ impl OwnershipTracker {
         }
     }
 
-    /// Attempts under way.
+    /// Returns the number of attempts in progress.
     pub(super) fn active_attempts(&self) -> usize {
         self.opening
             .values()
@@ -124,7 +125,7 @@ impl OwnershipTracker {
             .count()
     }
 
-    /// Another node has opened it, or will.
+    /// Stops timing a slot that another node has opened or will open.
     pub(super) fn cancel_opening(&mut self, slot: SlotNo) {
         self.opening.remove(&slot);
     }
@@ -156,7 +157,7 @@ impl OwnershipTracker {
         self.owned.remove(&slot);
     }
 
-    /// Brings the gauges up to date; `size` is how many nodes the cluster has.
+    /// Updates the ownership gauges. `size` is the number of nodes in the cluster.
     pub(super) fn update_gauges(&self, size: u64, metrics: &mut HistoryStats) {
         let target = size.min(2) as usize;
         let owned = self.owned.values();

@@ -1,14 +1,15 @@
-//! PURE: the order of entries that were committed together, across slots: that in which this node's
-//! emitters submitted them. Each slot has an order of its own; who listens to rooms of two hears
-//! both.
+//! PURE: sorts entries that were committed together in different slots into the order in which this
+//! node's emitters submitted them.
+//!
+//! Slots are ordered independently, but a client may be in rooms of several slots.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::slots::{Action, Entry, SlotNo, SlotResponse};
 
-/// Puts deliveries into the order of their appends, and before the answers to them. `slot_of` knows
-/// the slot of what was asked under a number; later asks have higher ones.
+/// Reorders deliveries into submission order and moves them before the responses to their appends.
+/// `slot_of` maps a request id to its slot; request ids increase with submission time.
 pub(super) fn sort_by_submission(
     actions: Vec<Action>,
     slot_of: impl Fn(u64) -> Option<SlotNo>,
@@ -31,7 +32,8 @@ pub(super) fn sort_by_submission(
     ordered
 }
 
-/// Whether a delivery may pass it: it tells the program nothing about what rooms are fed.
+/// Returns whether a delivery may be moved across this action, which holds unless the action
+/// changes the state of a feed.
 fn is_independent(action: &Action) -> bool {
     matches!(
         action,
@@ -75,7 +77,7 @@ fn sort_batch(
     for (slot, of_slot) in delivered {
         let latest = latest.entry(slot).or_default();
         for entry in of_slot {
-            // What other nodes have submitted stays behind what it follows in its slot.
+            // Entries submitted by other nodes stay behind their predecessors in the slot.
             let request_id = first_request.get(&(slot, entry.position.seq));
             *latest = request_id.map_or(*latest, |request_id| (*latest).max(*request_id));
             entries.push((*latest, slot, entry));
@@ -147,7 +149,7 @@ mod tests {
 
     #[test]
     fn entries_across_slots_follow_submission_order() {
-        // Odd asks are for slot 1, even ones for slot 2; entry 8 of slot 2 is another node's.
+        // Odd requests go to slot 1, even ones to slot 2. Entry 8 of slot 2 is from another node.
         let slot_of = |request_id| Some(if request_id % 2 == 1 { 1 } else { 2 });
         let actions = vec![
             deliver(1, &[5, 6]),

@@ -1,4 +1,4 @@
-//! The other nodes, as the driver sees them: who is alive, who can hold slots, and how to send to
+//! The driver's view of the other nodes: which are alive, which can hold slots, and how to reach
 //! each.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,39 +19,39 @@ use crate::{
     slots::{ClusterView, Membership, NodeId, OwnershipClaim, ResetCause, SlotMessage, SlotNo},
 };
 
-/// What a look at the others has shown.
+/// Result of reading the peers' gossip state.
 #[derive(Debug, Default)]
 pub(super) struct PeerUpdate {
-    /// Who is there.
+    /// Live and ready nodes.
     pub(super) view: ClusterView,
-    /// Who owns what, where that is new.
+    /// Ownership claims that have changed.
     pub(super) claims: Vec<ClaimChange>,
-    /// Whom the others will not hear again.
+    /// Nodes that any peer has permanently removed.
     pub(super) forgotten: BTreeSet<NodeId>,
-    /// Why this node needs a new identity, if it does.
+    /// Reason why this node needs a new identity, if it does.
     pub(super) reset: Option<ResetCause>,
 }
 
-/// The ways to the cluster's other nodes, if there is a cluster.
+/// Tracks the other nodes and sends to them. Without a cluster, only this node is tracked.
 #[derive(Default)]
 pub(super) struct Peers {
     local_state: GossipedNode,
-    /// Whether what is gossiped of this node is behind.
+    /// Whether `local_state` has changed since it was last gossiped.
     is_dirty: bool,
-    /// What was opened and closed since the peers were told.
+    /// Claims opened or closed since the last `publish`.
     unsent_claims: ClaimUpdates,
     cluster: Option<(Cluster, Arc<HistoryExtension>)>,
     gossip_rx: Option<watch::Receiver<Arc<Vec<PeerGossip>>>>,
     pub(super) claims: Claims,
-    /// Who is there, by id: name and start.
+    /// Name and boot of each live peer.
     live_peers: BTreeMap<NodeId, (Arc<str>, u64)>,
-    /// Names of the live and the counted nodes.
+    /// Names of nodes that are alive or in the roster.
     known_names: BTreeMap<NodeId, Arc<str>>,
-    /// Who is to hold slots.
+    /// Nodes that are ready to hold slots.
     ready: BTreeSet<NodeId>,
     is_ready: bool,
     clone_detector: CloneDetector,
-    /// Which boots act under their ids, as of the last look.
+    /// Boots that are accepted for each id, as of the last poll.
     identities: Identities,
     /// Whether this node's id has changed since its links were greeted.
     has_new_id: bool,
@@ -87,7 +87,7 @@ impl Peers {
         }
     }
 
-    /// Whether this node is to hold slots, and whether it can.
+    /// Sets the availability that this node gossips.
     pub(super) fn set_availability(&mut self, availability: Availability) {
         self.is_dirty |= self.local_state.availability != availability;
         self.local_state.availability = availability;
@@ -97,17 +97,17 @@ impl Peers {
         self.local_state.id
     }
 
-    /// Speaks under a new id from now on.
+    /// Switches to a new node id and announces it.
     pub(super) fn set_id(&mut self, id: NodeId) {
         (self.local_state.id, self.local_state.previous_boot) = (id, None);
         (self.is_dirty, self.has_new_id) = (true, true);
-        // The core has dropped its view, so the next look must not be skipped.
+        // The core has dropped its view, so the next poll must not be skipped.
         self.is_ready = false;
         self.publish();
         self.announce_id();
     }
 
-    /// Tells the links that are already open who speaks on them.
+    /// Sends this node's id on links that were opened before the id changed.
     fn announce_id(&self) {
         let (Some((cluster, _)), true) = (&self.cluster, self.has_new_id) else {
             return;
@@ -120,17 +120,17 @@ impl Peers {
         }
     }
 
-    /// Whether messages of this boot of a node are to be handled.
+    /// Returns whether messages from this boot of a node should be handled.
     pub(super) fn accepts(&self, (id, boot): (NodeId, u64)) -> bool {
         id != self.local_state.id && self.identities.accepts(id, boot)
     }
 
-    /// The name of a node that is there, or that is counted and was there.
+    /// Returns the name of a live node, or the last known name of a roster member.
     pub(super) fn last_name(&self, id: NodeId) -> Option<&Arc<str>> {
         self.name(id).or_else(|| self.known_names.get(&id))
     }
 
-    /// The name of a node that is there.
+    /// Returns the name of a live node.
     pub(super) fn name(&self, id: NodeId) -> Option<&Arc<str>> {
         match &self.cluster {
             Some((cluster, _)) if id == self.local_state.id => Some(cluster.node()),
@@ -138,7 +138,7 @@ impl Peers {
         }
     }
 
-    /// What is known of the nodes that are counted.
+    /// Returns the status of the roster's members.
     pub(super) fn roster(&self, membership: &Membership, cluster_size: u64) -> RosterStatus {
         let nodes = membership.voters.iter().map(|id| RosterMember {
             id: *id,
@@ -154,34 +154,35 @@ impl Peers {
         }
     }
 
-    /// Messages that gave way as a peer did not keep up.
+    /// Returns the number of messages dropped because a peer did not keep up.
     pub(super) fn dropped_messages(&self) -> u64 {
         let cluster = self.cluster.as_ref();
         cluster.map_or(0, |(cluster, _)| cluster.dropped_extension_frames())
     }
 
-    /// Waits until gossip says something new. Cancel-safe.
+    /// Waits until the peers' gossip state changes. Cancel-safe.
     pub(super) async fn changed(&mut self) {
         if let Some(others) = &mut self.gossip_rx
             && others.changed().await.is_ok()
         {
-            // Seen when it is looked at.
+            // Leave the change unseen, so that `poll` picks it up.
             return others.mark_changed();
         }
         std::future::pending().await
     }
 
-    /// Whether an id is this node's.
+    /// Returns whether `id` is this node's id.
     pub(super) fn is_own(&self, id: NodeId) -> bool {
         id == self.local_state.id
     }
 
-    /// Whether this node may hold slots, as far as was seen last.
+    /// Returns whether this node may hold slots, as of the last poll.
     pub(super) fn is_ready(&self) -> bool {
         self.is_ready && !self.identities.is_contested
     }
 
-    /// Looks who is there, if that has changed or is due.
+    /// Reads the peers' gossip state. Returns `None` if nothing has changed and no periodic poll is
+    /// due.
     pub(super) fn poll(&mut self, now_ms: u64, is_due: bool) -> Option<PeerUpdate> {
         let lifecycle = self
             .cluster
@@ -194,7 +195,7 @@ impl Peers {
         if std::mem::replace(&mut self.is_ready, is_ready) == is_ready && !has_changed && !is_due {
             return None;
         }
-        // A link that was greeted just as the id changed may have missed it.
+        // A link that was greeted just as the id changed may have missed the new id.
         self.announce_id();
         let others = self.gossip_rx.as_mut();
         let others = others.map(|it| it.borrow_and_update().clone());
@@ -250,7 +251,7 @@ impl Peers {
         Some(update)
     }
 
-    /// Adds a live peer to what was seen.
+    /// Adds a live peer's state to the update.
     fn add_peer(
         &mut self,
         update: &mut PeerUpdate,
@@ -261,7 +262,7 @@ impl Peers {
         let (id, boot) = (node.id, node.boot);
         self.live_peers.insert(id, (other.name.clone(), boot));
         if node.availability == Availability::DiskFailing {
-            // It can promise nothing: an opener need not wait for it.
+            // Treat it as dead: it cannot store a promise, so an opener need not wait for it.
             return;
         }
         update.view.alive.insert(id);
@@ -278,7 +279,7 @@ impl Peers {
         update.forgotten.extend(&node.forgotten);
     }
 
-    /// Queues a message for a node, if it is there.
+    /// Queues a message for a peer, or drops it if the peer is not alive.
     pub(super) fn send(&self, to: NodeId, slot: SlotNo, message: &SlotMessage) {
         if let (Some((cluster, _)), Some((name, _))) = (&self.cluster, self.live_peers.get(&to))
             && !self.identities.is_contested
@@ -287,13 +288,13 @@ impl Peers {
         }
     }
 
-    /// This node owns a slot.
+    /// Records that this node owns a slot. Peers learn of it at the next `publish`.
     pub(super) fn claim_slot(&mut self, slot: SlotNo, claim: OwnershipClaim) {
         self.local_state.claims.insert(slot, claim);
         self.queue_claim_update(slot, claim, true);
     }
 
-    /// It does not any more.
+    /// Records that this node no longer owns a slot.
     pub(super) fn release_slot(&mut self, slot: SlotNo) {
         if let Some(claim) = self.local_state.claims.remove(&slot) {
             self.queue_claim_update(slot, claim, false);
@@ -307,7 +308,7 @@ impl Peers {
         }
     }
 
-    /// Gossips this node's roster and the ids that it will not hear again.
+    /// Updates the roster and the forgotten ids that this node gossips.
     pub(super) fn set_membership(&mut self, membership: &Membership) {
         let roster = Some(membership.roster_id());
         self.is_dirty |=
@@ -317,7 +318,7 @@ impl Peers {
         self.voters.clone_from(&membership.voters);
     }
 
-    /// This node has no recoverable rooms any more: others need not wait for it.
+    /// Withdraws this node from recoverable rooms, so that peers stop waiting for it.
     pub(super) fn leave(&self) {
         if let Some((cluster, extension)) = &self.cluster {
             cluster.set_extension(None);
@@ -329,7 +330,7 @@ impl Peers {
         }
     }
 
-    /// Tells the others what is new of this node, at once and by gossip.
+    /// Publishes changes of this node's state by gossip, and sends claim updates directly as well.
     pub(super) fn publish(&mut self) {
         if !std::mem::take(&mut self.is_dirty) {
             return;

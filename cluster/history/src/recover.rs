@@ -1,4 +1,5 @@
-//! Recovery of a client: joins all rooms of its record, then reads what it missed of each slot.
+//! Runs a client's recovery: subscribes to all rooms of its record, then reads the missed entries
+//! of each slot.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,43 +14,46 @@ use crate::slots::{
     SlotNo, SlotResponse,
 };
 
-/// How often a way back is begun anew after a feed was cut meanwhile.
+/// Maximum number of attempts. Recovery restarts if a feed is interrupted while it runs.
 const MAX_ATTEMPTS: usize = 3;
 
-/// How a client's way back ended.
+/// Result of a client's recovery.
 #[derive(Debug)]
 pub enum RecoveryOutcome {
-    /// Send CONNECT with the same pid, then the missed entries, then what was held and is new.
+    /// Recovery succeeded. Send CONNECT with the same pid, then the missed entries, then the
+    /// buffered live entries that are newer.
     Recovered(Box<RecoveredState>),
-    /// It cannot be proved what was missed: a new pid.
+    /// The missed events cannot be determined. The client gets a new pid.
     Unrecoverable,
-    /// Nobody answered: the client is to come again.
+    /// A transient failure occurred. The client should reconnect.
     RetryLater,
 }
 
-/// What a client missed, and what its socket goes on from.
+/// The events that a client missed, and the state from which its socket resumes.
 #[derive(Debug)]
 pub struct RecoveredState {
-    /// What was missed, in the order of each slot.
+    /// Missed entries, in log order within each slot.
     pub missed: Vec<Arc<Entry>>,
-    /// Copies of emits to many rooms that the client has then: it is to be given no other.
+    /// Copies of multi-room emits that the client has after the replay. It must not be sent another
+    /// copy of these emits.
     pub received_copies: Vec<Arc<Entry>>,
-    /// What the socket's cursor says before the first of them.
+    /// The socket's cursor before the first missed entry.
     pub cursor_before: Cursor,
-    /// What it says after the last.
+    /// The socket's cursor after the last missed entry.
     pub cursor_after: Cursor,
-    /// By room: live entries up to here are among them, or were seen before.
+    /// For each room, the position up to which live entries are duplicates: they are replayed, or
+    /// the client already had them.
     pub replayed_up_to: BTreeMap<Room, Position>,
-    /// What the record's rooms are from now on: to be put with it.
+    /// Updated room positions, to be written to the client's record.
     pub rooms: BTreeMap<Room, (SlotNo, Position)>,
-    /// The rooms, which are fed as long as these are kept. Once the socket is live,
-    /// [`Listening::is_cut`] must be looked at: a cut may have been told before.
+    /// Subscriptions that keep the rooms' feeds open. Check [`RoomSubscription::is_interrupted`]
+    /// once the socket is live, as the interruption event may have been sent earlier.
     pub subscriptions: Vec<RoomSubscription>,
 }
 
 impl History {
-    /// Runs a client's way back to its end. The socket must be a member of all rooms of its record
-    /// before, and hold what is delivered to them.
+    /// Runs a client's recovery to completion. The socket must already be a member of all rooms in
+    /// its record, and must buffer their live entries.
     pub async fn recover(
         &self,
         record: &RecoveryRecord,
@@ -68,7 +72,7 @@ impl History {
         RecoveryOutcome::RetryLater
     }
 
-    /// None if a feed was cut meanwhile.
+    /// Makes one recovery attempt. Returns `None` if a feed was interrupted meanwhile.
     async fn try_recover(
         &self,
         mut recovery: Recovery,
@@ -125,7 +129,8 @@ impl History {
         }))
     }
 
-    /// Up to where a room has been delivered; none if it was cut.
+    /// Returns the position up to which a room has been delivered, or `None` if its feed was
+    /// interrupted.
     async fn feed_position(
         &self,
         subscription: &RoomSubscription,
@@ -141,7 +146,7 @@ impl History {
     }
 }
 
-/// What an answer means to whoever asked for something else.
+/// Converts an unsuccessful or unexpected response into an error.
 pub(super) fn to_error(response: &SlotResponse) -> HistoryError {
     match response {
         SlotResponse::RecordLost => HistoryError::RecordLost,

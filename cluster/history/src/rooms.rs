@@ -1,4 +1,4 @@
-//! Rooms that sockets of this node listen to, with the number of listeners.
+//! Reference-counted room subscriptions of this node's sockets.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -11,13 +11,14 @@ use super::HistoryError;
 use super::input::DriverInput;
 use crate::slots::{Position, Room, SlotNo};
 
-/// How long a room that nobody listens to any more is fed: clients come back.
+/// Time for which a room's feed stays open after its last subscriber leaves, since clients often
+/// reconnect.
 const LINGER_MS: u64 = 2000;
-/// How long a join waits for an owner.
+/// Maximum time that a subscription waits for the slot's owner.
 const SUBSCRIBE_TIMEOUT_MS: u64 = 3000;
 
-/// A room that is fed to this node. When the last that listens to it is dropped, the feed ends
-/// after a moment.
+/// Keeps a room's feed to this node open. The feed ends shortly after the room's last subscription
+/// is dropped.
 pub struct RoomSubscription {
     slot: SlotNo,
     room: Room,
@@ -27,27 +28,29 @@ pub struct RoomSubscription {
 }
 
 impl RoomSubscription {
-    /// The room's slot.
+    /// Returns the room's slot.
     pub fn slot(&self) -> SlotNo {
         self.slot
     }
 
-    /// The room.
+    /// Returns the subscribed room.
     pub fn room(&self) -> &Room {
         &self.room
     }
 
-    /// Nothing up to here will come any more, all after will.
+    /// Returns the position at which the subscription starts. Exactly the entries after it are
+    /// delivered.
     pub fn start(&self) -> Position {
         self.start
     }
 
-    /// Whether the feed was cut: nothing comes for this any more.
+    /// Returns whether the feed was interrupted, after which this subscription receives nothing
+    /// more.
     pub fn is_interrupted(&self) -> bool {
         self.interrupted.load(Ordering::Acquire)
     }
 
-    /// Which feed of the room it is.
+    /// Returns the feed that this subscription belongs to.
     pub(super) fn feed(&self) -> FeedHandle {
         FeedHandle(self.interrupted.clone())
     }
@@ -64,14 +67,14 @@ impl fmt::Debug for RoomSubscription {
 impl Drop for RoomSubscription {
     fn drop(&mut self) {
         let (slot, room, feed) = (self.slot, self.room.clone(), self.feed());
-        // Nobody is there once the driver has ended.
+        // Sending fails only if the driver has stopped.
         let _ = self
             .inputs
             .send(DriverInput::Unsubscribe { slot, room, feed });
     }
 }
 
-/// One feed of a room, from a first join to the end or a cut.
+/// Identifies one feed of a room, from its first subscription until it ends or is interrupted.
 #[derive(Clone, Debug)]
 pub(super) struct FeedHandle(Arc<AtomicBool>);
 
@@ -81,14 +84,14 @@ impl FeedHandle {
     }
 }
 
-/// How a join is answered.
+/// Channel for the result of a subscription request.
 pub(super) type SubscribeSender = oneshot::Sender<Result<RoomSubscription, HistoryError>>;
 
 #[derive(Default)]
 struct RoomFeed {
     interrupted: Arc<AtomicBool>,
     subscribers: usize,
-    /// Until when it is fed though nobody listens.
+    /// Time at which the feed ends if it still has no subscribers.
     linger_until_ms: u64,
 }
 
@@ -98,12 +101,12 @@ struct PendingJoin {
     deadline_ms: u64,
 }
 
-/// All rooms that this node is fed, or has asked for.
+/// All room feeds that this node receives or has requested.
 pub(super) struct Subscriptions {
     inputs: mpsc::WeakUnboundedSender<DriverInput>,
     feeds: HashMap<(SlotNo, Room), RoomFeed>,
     pending: HashMap<u64, PendingJoin>,
-    /// Rooms without listeners, by when they are left.
+    /// Rooms without subscribers, ordered by the time at which their feeds end.
     lingering: VecDeque<(u64, SlotNo, Room)>,
 }
 
@@ -117,7 +120,7 @@ impl Subscriptions {
         }
     }
 
-    /// Somebody wants to listen; false if nobody is there to be answered.
+    /// Registers a subscription request. Returns false if all `History` handles are gone.
     pub(super) fn join(
         &mut self,
         request_id: u64,
@@ -148,7 +151,8 @@ impl Subscriptions {
         true
     }
 
-    /// The room is fed from here on. Whoever does not wait any more drops its guard.
+    /// Completes a subscription that starts at the given position. If the caller has gone, the
+    /// subscription is dropped.
     pub(super) fn on_joined(&mut self, request_id: u64, start: Position) {
         if let Some(mut waiting) = self.pending.remove(&request_id) {
             waiting.subscription.start = start;
@@ -156,7 +160,7 @@ impl Subscriptions {
         }
     }
 
-    /// A guard was dropped.
+    /// Handles a dropped `RoomSubscription`.
     pub(super) fn on_unsubscribed(
         &mut self,
         slot: SlotNo,
@@ -180,13 +184,14 @@ impl Subscriptions {
         }
     }
 
-    /// Whether it is still this feed that the room has.
+    /// Returns whether `feed` is still the room's current feed.
     pub(super) fn is_current_feed(&self, slot: SlotNo, room: &Room, feed: &FeedHandle) -> bool {
         let room_feed = self.feeds.get(&(slot, room.clone()));
         room_feed.is_some_and(|room_feed| feed.is_same(&room_feed.interrupted))
     }
 
-    /// A room's feed has ended; true if there was one.
+    /// Marks a room's feed as interrupted and fails its pending subscriptions. Returns whether the
+    /// room had a feed.
     pub(super) fn interrupt(&mut self, slot: SlotNo, room: &Room) -> bool {
         let Some(room_feed) = self.feeds.remove(&(slot, room.clone())) else {
             return false;
@@ -210,12 +215,13 @@ impl Subscriptions {
         }
     }
 
-    /// Whether nobody waits to be fed.
+    /// Returns whether no subscription request is pending.
     pub(super) fn is_idle(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Turns away who has waited for too long; returns the rooms that are to be left.
+    /// Fails subscription requests that have timed out, and returns the rooms whose linger time has
+    /// ended.
     pub(super) fn tick(&mut self, now_ms: u64) -> Vec<(SlotNo, Room)> {
         let waiting = self.pending.iter();
         let late = waiting.filter(|(_, it)| now_ms >= it.deadline_ms || it.tx.is_closed());

@@ -1,22 +1,23 @@
-//! Simulation of recoverable rooms: thousands of random runs, each from a seed.
+//! Deterministic simulation of recoverable rooms: thousands of random runs, each reproducible from
+//! a seed.
 //!
-//! A world is one to five nodes on one thread and in virtual time, each with its disk and its own
-//! idea of who is there. Ways between them are cut, in one direction or both; messages are lost,
-//! late and repeated; processes are killed and lose what they had in memory and some of what was
-//! not flushed; power is cut, and what was flushed and not synced is lost as well; clocks are set;
-//! nodes drain, come new and are forgotten; logs are trimmed. Backends emit and repeat themselves;
-//! clients subscribe, lose their connections, come back at any node with what they last saw.
+//! A world has one to five nodes on one thread in virtual time, each with its own disk and its own
+//! view of the cluster. Links fail in one or both directions; messages are lost, delayed and
+//! duplicated; killed processes lose their memory and some unflushed writes; power loss also drops
+//! writes that were flushed but not fsynced; clocks jump; nodes drain, join and are forgotten; logs
+//! are trimmed. Backends emit and retry. Clients subscribe, disconnect, and reconnect to any node
+//! with their last offset.
 //!
-//! The truth is kept apart, from what owners wrote, opened and committed. The numbers in messages
-//! are those of the invariants in `docs/recovery.md`.
+//! An oracle independently records what owners wrote, opened and committed. A number at the start
+//! of a failure message is that of an invariant in `docs/recovery.md`.
 //!
-//! The worlds of `elastic` add automatic membership. The others run as a cluster does while it
-//! still has nodes of a version without.
+//! The worlds in `elastic` add automatic membership. All others behave like a cluster that still
+//! has nodes of a version without it.
 //!
-//! Worlds at odds have a lot of one thing and little of another, as drawn from the seed; courses are
-//! told step by step; small worlds are gone through in all orders.
+//! Swarm runs draw their fault rates from the seed, `scenarios` are scripted step by step, and
+//! `exhaustive` explores all interleavings of small worlds.
 //!
-//! `TIDINGS_SIM_SEEDS` sets how many seeds are run, `TIDINGS_SIM_FIRST` the first of them.
+//! `TIDINGS_SIM_SEEDS` sets the number of seeds, and `TIDINGS_SIM_FIRST` the first seed.
 
 mod client;
 mod disk;
@@ -31,12 +32,12 @@ use crate::slots::Rules;
 use tidings_bounds::sim::{SimRng, run_seeds, seeds};
 use world::{FaultProfile, FaultRates, Seen, World};
 
-/// Runs one world to its end.
+/// Runs one world with the default fault rates.
 fn run(seed: u64, rules: Rules) -> Result<Seen, String> {
     run_with(seed, SimRng::new(seed), FaultRates::default(), rules)
 }
 
-/// Runs one world at odds to its end.
+/// Runs one world with fault rates drawn from the seed (swarm testing).
 fn run_swarm(seed: u64, rules: Rules) -> Result<Seen, String> {
     let mut rng = SimRng::new(seed);
     let rates = FaultRates::random(&mut rng);

@@ -1,31 +1,33 @@
-//! PURE: recoverable rooms across nodes.
+//! PURE: the replication protocol of recoverable rooms.
 //!
-//! Who owns a slot, what an append promises, how listeners are fed, how a client is recovered. The
-//! rules are in `docs/recovery.md`; comments cite them by their names there, as rule *seal*.
+//! Covers slot ownership and failover, the guarantees of an append, feeds to subscribers, and client
+//! recovery. `docs/recovery.md` lists the rules; comments cite them by name, as in rule *seal*.
 //!
-//! No clock, no randomness, no I/O: the edge says what happened, then does the `Action`s, in
-//! order. What must last comes as `Action::Store` (flushed) or `Action::Sync` (written through),
-//! and what depends on it is not sent before `Slots::persisted`. A cluster of one is the same code;
-//! what a node says to itself never leaves it.
+//! The core has no clock, randomness or I/O. The driver reports each input, then executes the
+//! resulting `Action`s in order. State is persisted by `Action::StoreLog` (flushed) or
+//! `Action::SyncPromise` (fsynced), and messages that depend on it wait for `Slots::on_persisted`. A
+//! single node runs the same code; its messages to itself use a loopback queue.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `hash` | room → tag → slot; the order of nodes for a slot |
-//! | `ids`, `entry`, `chain` | names of epochs and places; entries; the epochs of a branch |
-//! | `log` | one slot's log: append, adopt, fill, trim, check, read |
-//! | `machine` | one slot on one node; `open` opens it, `sealed` is asked to let it be opened |
-//! | `owner`, `records` | what an owner does: append, commit, answer; records of connections |
-//! | `feed`, `listen` | entries on their way to nodes with listeners |
-//! | `ahead` | what the node with the second copy is told with it |
-//! | `backfill` | older entries come in the background |
+//! | `hash` | maps rooms to slots, and slots to their preferred nodes |
+//! | `ids`, `entry`, `chain` | epoch ids and positions; log entries; the epochs of a branch |
+//! | `log` | one slot's log: append, adopt, backfill, trim, read |
+//! | `replica` | the state of one slot on one node |
+//! | `open`, `acceptor`, `follow` | failover: the opener, the nodes that promise, the follower |
+//! | `owner`, `replication` | append, replicate, commit, respond |
+//! | `records` | recovery records of connections |
+//! | `feed`, `subscriber` | streams of committed entries to nodes with subscribers |
+//! | `early_notify` | fast path: the follower gets responses and feed data with the entries |
+//! | `backfill` | fetches older entries in the background |
 //! | `roster` | which nodes count towards a quorum, and how that changes |
-//! | `unconfirmed` | events that were accepted without a quorum; gaps that report their loss |
-//! | `handover` | when a draining node is no longer needed |
-//! | `trigger`, `rest` | when a slot is opened; when time changes nothing soon |
-//! | `ask` | requests of this node, until some owner has done them |
-//! | `recover` | from a record and a cursor to what is to be read |
-//! | `message`, `wire` | what nodes say to each other, and as bytes |
-//! | [`rows`] | what is stored, as bytes |
+//! | `unconfirmed` | events accepted without a quorum, and gaps that report their loss |
+//! | `handover` | decides when a draining node is no longer needed |
+//! | `tick`, `idle_ticks` | periodic work, such as starting a failover; slower ticks when idle |
+//! | `requests` | this node's requests to slot owners, with retries |
+//! | `recover` | determines what a reconnecting client has missed |
+//! | `message`, `wire` | messages between nodes, and their encoding |
+//! | [`rows`] | the storage format |
 
 mod acceptor;
 mod action;
@@ -102,75 +104,77 @@ use requests::PendingRequest;
 use roster::{Autopilot, Proposer};
 use subscriber::FeedSubscriber;
 
-/// How a node takes part.
+/// Settings of the core on one node.
 #[derive(Clone, Debug)]
 pub(crate) struct SlotSettings {
-    /// How many slots there are: 256, fewer in tests.
+    /// Number of slots: 256, or fewer in tests.
     pub slot_count: u16,
     /// The configured size of the cluster.
     pub cluster_size: u64,
     /// Time after which a dead voter is removed even without a replacement.
     pub remove_after_ms: u64,
-    /// Whether emits are refused in an epoch that is not kept.
+    /// Whether emits are rejected in an epoch that is not quorum-committed.
     pub requires_quorum: bool,
-    /// How long a client can come back, milliseconds.
+    /// Time for which a disconnected client can recover.
     pub recovery_window_ms: u64,
-    /// How much of a slot is kept.
+    /// Retention limits for slot logs.
     pub limits: LogLimits,
-    /// How much of each room.
+    /// Retention limits for each room.
     pub room_limits: RoomLimitsFn,
-    /// Entries in one message at most.
+    /// Maximum number of entries in one message.
     pub max_chunk_entries: usize,
-    /// Bytes of what goes into one message together; a single thing may be larger.
+    /// Maximum total size of the items in one message. A single item may exceed it.
     pub max_chunk_bytes: usize,
 }
 
-/// What is stored of one slot.
+/// The stored state of one slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredSlot {
-    /// See `Action::Sync`.
+    /// Highest epoch that this node has promised.
     pub promise: EpochId,
-    /// See `Action::Sync`.
+    /// Latest epoch assignment that this node has stored.
     pub assignment: Option<EpochAssignment>,
-    /// See `Action::Store`.
+    /// The slot's log.
     pub log: StoredLog,
 }
 
-/// All slots on one node.
+/// The protocol core: the state of all slots on one node.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     context: Context,
     ids: IdGenerator,
     replicas: Vec<SlotReplica>,
-    /// What this node hears of slots.
+    /// Feed state of each slot in which this node has subscribed rooms.
     subscribers: BTreeMap<SlotNo, FeedSubscriber>,
-    /// What this node has asked and not been told.
+    /// This node's unanswered requests, by wire id.
     pending_requests: BTreeMap<u64, PendingRequest>,
-    /// When to look at each of them again.
+    /// Next retry time and wire id of each pending request.
     retry_schedule: BTreeSet<(u64, u64)>,
-    /// The epoch that was told to the edge, by slot.
+    /// For each slot, the epoch last reported to the driver.
     announced_epochs: Vec<Option<EpochId>>,
-    /// The counter of the epoch when records were last put again for a slot's sake.
+    /// For each slot, the epoch counter at which records with rooms in it were last renewed.
     last_renewal_epochs: Vec<Option<u64>>,
     last_heartbeat_at_ms: u64,
-    /// Slots that were touched since the last actions.
+    /// Slots that may have new entries to flush since actions were last taken.
     dirty_slots: BTreeSet<SlotNo>,
-    /// Decides which change of the roster is due.
+    /// Decides which roster change is due.
     autopilot: Autopilot,
-    /// Has that change agreed.
+    /// Runs the agreement on a roster change.
     proposer: Proposer,
-    /// When peers with another roster were last sent this node's.
+    /// Time at which this node's roster was last sent to peers with a different one.
     roster_announced_at_ms: u64,
-    /// Present once this node drains.
+    /// Handover state, once this node is draining.
     handover: Option<Handover>,
-    /// Live nodes that have said that they drain, each with its boot.
+    /// Live nodes that have reported that they are draining, each with its boot.
     draining: BTreeMap<NodeId, u64>,
 }
 
 impl Slots {
-    /// Starts from what is stored. `boot` is the unix time of the start in milliseconds, or more if
-    /// that is not above every earlier one's. `unclean` says that the newest part may be missing:
-    /// another boot of the machine without a clean stop, or a restored backup.
+    /// Creates the core from stored state.
+    ///
+    /// `boot` is the start time in Unix milliseconds, raised if necessary to exceed all earlier
+    /// boots. `unclean` means that the newest writes may be missing, because the machine rebooted
+    /// without a clean shutdown or a backup was restored.
     pub(crate) fn new(
         id: NodeId,
         boot: u64,
@@ -219,14 +223,14 @@ impl Slots {
         self.add_ready_to_provisional_roster();
     }
 
-    /// The configured size changed.
+    /// Changes the configured cluster size.
     #[cfg(test)]
     pub(crate) fn resize(&mut self, size: u64) {
         self.context.settings.cluster_size = size;
         self.context.is_idle = false;
     }
 
-    /// A node says by gossip that it owns a slot, or that it does not.
+    /// Records a peer's claim on a slot, or with `None` that it no longer owns the slot.
     pub(crate) fn on_claim(&mut self, node: NodeId, slot: SlotNo, claim: Option<OwnershipClaim>) {
         let Some(replica) = self.replicas.get_mut(usize::from(slot)) else {
             return;
@@ -242,7 +246,7 @@ impl Slots {
         self.reconcile_owner(slot);
     }
 
-    /// A message arrived.
+    /// Handles a message from a peer.
     pub(crate) fn on_message(
         &mut self,
         from: NodeId,
@@ -259,12 +263,12 @@ impl Slots {
         if !self.context.membership.forgotten.contains(&from) {
             self.dispatch(from, slot, message);
         }
-        // What is said every second ends no rest if nothing comes of it.
+        // A heartbeat that has no effect leaves the node idle.
         let had_effect = self.context.actions.len() > before || !self.context.loopback.is_empty();
         self.context.is_idle = was_idle && is_heartbeat && !had_effect;
     }
 
-    /// What a token stands for is on the disk.
+    /// Handles the completion of the write that `token` identifies.
     pub(crate) fn on_persisted(&mut self, token: WriteToken, now: ClockReading) {
         self.context.advance_clock(now);
         match self.context.complete_write(token) {
@@ -283,12 +287,14 @@ impl Slots {
         }
     }
 
-    /// Time passes; called at the latest every 100 ms, or [`REST_MS`] while this node [rests](Slots::rests).
+    /// Runs periodic work. Must be called at least every 100 ms, or every [`IDLE_TICK_INTERVAL_MS`]
+    /// while the node [is idle](Slots::is_idle).
     pub(crate) fn tick(&mut self, now: ClockReading) {
         #[cfg(test)]
         let (was_idle, before) = (self.context.is_idle, self.context.actions.len());
         self.context.advance_clock(now);
-        // In one pass: what all slots take does not stay in the processor's caches until the next.
+        // Use a single pass, as the state of all slots does not stay in the CPU cache for a second
+        // one.
         let (mut memory, mut is_idle) = (0, !self.maintain_roster());
         let is_opening = |replica: &&SlotReplica| matches!(replica.role, Role::Opening(_));
         self.context.opening_count = self.replicas.iter().filter(is_opening).count();
@@ -314,8 +320,8 @@ impl Slots {
         self.context.is_idle = is_idle && self.has_no_pending_work();
     }
 
-    /// Drops the oldest entries of all slots, which take so much memory, while that is more than they
-    /// may.
+    /// Evicts the oldest entries across all slots until their total size, `memory`, is within the
+    /// limit.
     fn enforce_memory_limit(&mut self, mut memory: u64) {
         let limit = self.context.settings.limits.max_memory_bytes;
         while memory > limit {
@@ -331,20 +337,20 @@ impl Slots {
         }
     }
 
-    /// What is to be done.
+    /// Returns the actions that the driver must execute next.
     pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         self.process_local_work();
         std::mem::take(&mut self.context.actions)
     }
 }
 
-/// Numbers that no earlier boot of this node has used, nor this one: a late answer may be to what
-/// an earlier boot has asked.
+/// Generates request and stream ids that are unique across this node's boots, so that a late
+/// response to an earlier boot cannot be mistaken for a current one.
 #[derive(Clone, Debug)]
 struct IdGenerator(u64);
 
 impl IdGenerator {
-    /// Room for a million in each millisecond of a boot's life.
+    /// Creates a generator with room for a million ids per millisecond of uptime.
     fn new(boot: u64) -> Self {
         Self(boot << 20)
     }

@@ -1,4 +1,4 @@
-//! Recoverable rooms with a disk in memory, alone and over links on loopback.
+//! Integration tests of `History` with an in-memory store, on one node and over loopback links.
 
 mod bench;
 mod faults;

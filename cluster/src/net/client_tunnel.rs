@@ -1,4 +1,4 @@
-//! The streams that carry a client between the node that it reached and the one that holds its
+//! Tunnels a client's byte stream between the node that it reached and the node that holds its
 //! connection.
 
 use std::{
@@ -22,38 +22,38 @@ use super::{
     stream::{TUNNEL_STREAM, length_prefixed},
 };
 
-/// Longest head of a carried stream, and longest answer to it.
+/// Maximum size of a tunnel's head, and of the reply to it.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
-/// How long one direction may go on after the other has ended.
+/// Time for which one direction may stay open after the other has closed.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Rounds of one client before others have their turn.
+/// Maximum copy rounds for one client before yielding to other tasks.
 const MAX_ROUNDS_PER_POLL: usize = 4;
 
-/// A client's bytes on their way between the node that it reached and the one that holds its
-/// connection.
+/// A stream that carries one client's bytes between the node that it reached and the node that
+/// holds its connection.
 pub struct ClientTunnel {
     pub(super) send: SendStream,
     pub(super) receive: RecvStream,
-    /// Its part of what the link may carry, at the end that opened it.
+    /// Counts against the link's limit of proxied clients. Held by the end that opened the tunnel.
     pub(super) permit: Option<OwnedSemaphorePermit>,
 }
 
 impl ClientTunnel {
-    /// Writes the head that says what is carried.
+    /// Writes the head, which describes the tunneled client.
     pub(super) async fn send_head(&mut self, head: &[u8]) -> io::Result<()> {
         let bytes = [&[TUNNEL_STREAM], &length_prefixed(head)[..]].concat();
         self.send.write_all(&bytes).await.map_err(io::Error::from)
     }
 
-    /// Answers the head, before anything is carried.
+    /// Replies to the head. Must be called before any client data is exchanged.
     pub async fn send_response(&mut self, reply: &[u8]) -> io::Result<()> {
         let bytes = length_prefixed(reply);
         self.send.write_all(&bytes).await.map_err(io::Error::from)
     }
 
-    /// What the peer answered to the head; at the peer, the head itself.
+    /// Reads the head, or, at the end that opened the tunnel, the peer's reply to it.
     pub async fn recv_head(&mut self) -> io::Result<Bytes> {
         let mut len = [0; 4];
         self.read_exact(&mut len).await?;
@@ -66,8 +66,8 @@ impl ClientTunnel {
         Ok(head.into())
     }
 
-    /// Joins it with a client's stream until both directions have ended. An error of either ends
-    /// both, at both nodes.
+    /// Copies data between the tunnel and `client` until both directions have closed. An error in
+    /// either direction closes both, on both nodes.
     pub async fn splice<S>(self, client: S) -> io::Result<()>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -84,7 +84,8 @@ impl ClientTunnel {
         let result = std::future::poll_fn(|cx| splice.poll(cx)).await;
         drop(self.permit);
         match result {
-            // Each ends with the value: the other node sees that it is not a proper end.
+            // The streams are dropped without an end-of-stream frame, so the other node sees an
+            // abnormal close.
             Err(error) => Err(error),
             Ok(()) => {
                 let _ = splice.send.finish();
@@ -99,17 +100,17 @@ impl ClientTunnel {
     }
 }
 
-/// A client's stream and the stream that carries it.
+/// Bidirectional copy between a client's stream and its tunnel.
 struct Splice<S> {
     client: S,
     send: SendStream,
     receive: RecvStream,
     flow: FlowControl,
-    /// Whether the client's stream keeps nothing back of what it took.
+    /// Whether everything written to the client has been flushed.
     flushed: bool,
-    /// Whether the client was told that nothing more comes.
+    /// Whether the client's write side has been shut down.
     is_shut_down: bool,
-    /// Runs once one of the two directions has ended.
+    /// Starts once either direction has closed.
     linger: Option<Pin<Box<Sleep>>>,
 }
 
@@ -131,8 +132,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
         Poll::Pending
     }
 
-    // Each of these is ready if it has moved something. One that has nothing to do is pending
-    // without being woken: only the others can change that, and then all have another turn.
+    // Each step below is ready if it made progress. A step with nothing to do returns `Pending`
+    // without registering a waker: only another step can give it work, and then all steps run
+    // again.
 
     fn poll_from_client(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let credit = self.flow.read_capacity();
@@ -154,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Splice<S> {
         }
         let count = match ready!(Pin::new(&mut self.send).poll_write(cx, bytes)) {
             Ok(count) => count,
-            // The other end has nothing more to hear, and does not wait for it.
+            // The other end has finished reading and does not wait for these bytes.
             Err(_) if has_ended => bytes.len(),
             Err(error) => return Poll::Ready(Err(error.into())),
         };

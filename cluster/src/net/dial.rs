@@ -1,4 +1,4 @@
-//! One attempt to reach an address.
+//! One outbound connection attempt.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -9,10 +9,10 @@ use super::{
 };
 use crate::identity::CLUSTER_SERVER_NAME;
 
-/// How long a connection may take; a peer that is there answers within milliseconds.
+/// Timeout of the QUIC handshake. A running peer responds within milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Dials, greets, and feeds the link until it is lost.
+/// Dials `address`, exchanges hellos, and runs the link until it is lost.
 pub(super) async fn run(core: Arc<Core>, address: SocketAddr) {
     let random = super::random();
     let connected = tokio::select! {
@@ -21,7 +21,7 @@ pub(super) async fn run(core: Arc<Core>, address: SocketAddr) {
     };
     match connected {
         Ok((link, gossip)) => {
-            // Found before the core speaks of it.
+            // Register the link before the state machine can emit actions for it.
             core.add_link(link.id, Link::Outbound(link.clone()));
             core.set_address(address, link.clone());
             core.set_address(link.peer.address, link.clone());

@@ -1,4 +1,4 @@
-//! Carries out what the core decides, in order, and lets it know when time has passed.
+//! The task that ticks the state machine and executes its actions in order.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep_until};
 use super::{Core, Link, dial};
 use crate::{ClusterEvent, Peer, aligned_timer, proto::Action};
 
-/// How soon time is passed to the core after something happened, and while it waits for it. While it waits for
-/// nothing, the next beat is soon enough.
+/// Maximum delay of the next tick after an event, or while the state machine has time-dependent
+/// work. When it is idle, the next aligned tick is soon enough.
 const ACTIVE_TICK_MS: u64 = 100;
 
 /// Runs until the cluster stops.
@@ -27,7 +27,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         for action in actions {
             execute(&core, action);
         }
-        // All are cancel-safe: a decision that is not noticed is found at the next turn.
+        // All branches are cancel-safe: missed actions are picked up in the next iteration.
         tokio::select! {
             () = core.actions_ready.notified() => due = due.min(core.instant_at(core.now_ms() + ACTIVE_TICK_MS)),
             () = sleep_until(due) => {}

@@ -1,5 +1,6 @@
-//! How connections on the UDP socket behave. One socket listens and dials, so that a node
-//! is seen at the address that it listens on.
+//! The QUIC endpoint and its transport settings.
+//!
+//! One socket both listens and dials, so peers see a node at the address that it listens on.
 
 use std::{
     io,
@@ -18,21 +19,21 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::{quic_timer::TimerFdRuntime, udp_socket::QuicSocket};
 use crate::{StartError, identity::Identity, key::KeyError};
 
-/// A link that says nothing for this long is lost. Gossip notices a dead peer sooner.
+/// Time without traffic after which a link is closed. Gossip detects a dead peer sooner.
 const IDLE_TIMEOUT_MS: VarInt = VarInt::from_u32(10_000);
-/// How often a link with nothing to say shows that it is there.
+/// Interval of keep-alive packets on an idle link.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// Streams that a peer may have open: gossip messages, one each, and four lanes.
+/// Maximum unidirectional streams per peer: one for each gossip message, plus four long-lived ones.
 const MAX_UNI_STREAMS: VarInt = VarInt::from_u32(256);
-/// Questions and carried clients that a peer may have open at first, and at most: each costs a
-/// little memory from when it is allowed.
+/// Initial limit of bidirectional streams (requests and tunnels) per peer. It grows on demand up to
+/// `MAX_BI_STREAMS`, because every allowed stream costs some memory.
 pub(super) const INITIAL_BI_STREAMS: u32 = 1024;
 pub(super) const MAX_BI_STREAMS: u32 = 64 << 10;
-/// Bytes in flight of one stream.
+/// Maximum bytes in flight on one stream.
 const STREAM_WINDOW: VarInt = VarInt::from_u32(4 << 20);
-/// Bytes in flight of one link.
+/// Maximum bytes in flight on one link.
 const LINK_WINDOW: VarInt = VarInt::from_u32(16 << 20);
-/// Bytes of buffer that are asked of the kernel for the socket, which gives as much as it allows.
+/// Socket buffer size requested from the kernel, which may grant less.
 pub const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Opens the endpoint at `address`. Returns it with its socket.
@@ -61,8 +62,8 @@ pub(crate) fn open(
     Ok((endpoint, socket))
 }
 
-/// How often a peer shall acknowledge: for one packet in two it would be a third of all that a node
-/// sends while little is forwarded.
+/// Asks peers to acknowledge less often. With one ACK for every two packets, ACKs would be a third
+/// of a node's packets under light traffic.
 fn ack_frequency_config() -> AckFrequencyConfig {
     let mut config = AckFrequencyConfig::default();
     config.ack_eliciting_threshold(VarInt::from_u32(10));
@@ -80,7 +81,7 @@ fn bind(address: SocketAddr) -> io::Result<Socket> {
     if is_dual_stack {
         socket.set_only_v6(false)?;
     }
-    // Smaller ones only cost speed.
+    // Smaller buffers only reduce throughput.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
     socket.set_nonblocking(true)?;

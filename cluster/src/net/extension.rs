@@ -1,5 +1,5 @@
-//! The class of the program's own protocol: one stream on each link, with a lane of its own. What nodes say on it may
-//! be lost.
+//! Transport of the extension protocol: one stream per link, with its own send queue. Frames may be
+//! lost.
 
 use std::{io, sync::Arc};
 
@@ -14,23 +14,24 @@ use super::{
 };
 use crate::extension::Extension;
 
-/// Bytes that may wait for one peer; the oldest give way.
+/// Maximum bytes queued for one peer. Beyond it the oldest frames are dropped.
 pub(super) const SEND_QUEUE_BYTES: usize = 32 << 20;
-/// Bytes of peers' frames that may wait for this node. Beyond them the streams are not read.
+/// Maximum bytes of received frames awaiting processing. Beyond it the streams are not read
+/// (backpressure).
 const RECV_BUDGET_BYTES: usize = 32 << 20;
-/// What a frame costs besides its bytes.
+/// Bytes charged per frame in addition to its length.
 const FRAME_OVERHEAD_BYTES: usize = 256;
-/// Bytes taken from a stream at a time.
+/// Maximum bytes read from a stream at once.
 const READ_CHUNK_BYTES: usize = 256 << 10;
 
-/// The extension, as the links see it.
+/// An extension with its receive budget.
 pub(crate) struct AttachedExtension {
     extension: Arc<dyn Extension>,
     recv_budget: Arc<Semaphore>,
 }
 
 impl Core {
-    /// From now on the links carry this.
+    /// Attaches or detaches the extension.
     pub(crate) fn set_extension(&self, extension: Option<Arc<dyn Extension>>) {
         let attached = extension.map(|extension| {
             let recv_budget = Arc::new(Semaphore::new(RECV_BUDGET_BYTES));
@@ -42,7 +43,7 @@ impl Core {
         self.extension.send_replace(attached);
     }
 
-    /// The extension, once there is one.
+    /// Waits until an extension is attached, and returns it.
     async fn wait_for_extension(&self) -> Option<Arc<AttachedExtension>> {
         let mut attached_extension = self.extension.subscribe();
         let attached_extension = attached_extension.wait_for(Option::is_some).await.ok()?;
@@ -50,10 +51,10 @@ impl Core {
     }
 }
 
-/// Feeds the stream; never ends before the link does.
+/// Writes the extension stream. Never returns before the link closes.
 pub(super) async fn write(core: Arc<Core>, link: Arc<OutboundLink>) -> io::Result<()> {
     let _ = write_frames(&core, &link).await;
-    // A peer that does not read this is still a peer; what waits for it gives way.
+    // A peer that does not read this stream stays a peer; frames queued for it are dropped.
     std::future::pending().await
 }
 
@@ -72,7 +73,7 @@ async fn write_frames(core: &Core, link: &OutboundLink) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the stream of a peer, no faster than what it says is taken.
+/// Reads a peer's extension stream, no faster than the extension processes the frames.
 pub(super) async fn read(core: &Core, name: &str, mut stream: RecvStream) -> io::Result<()> {
     let Some(attached) = core.wait_for_extension().await else {
         return Ok(());
@@ -82,8 +83,8 @@ pub(super) async fn read(core: &Core, name: &str, mut stream: RecvStream) -> io:
     while let Some(chunk) = stream.read_chunk(READ_CHUNK_BYTES, true).await? {
         frames.push(&chunk.bytes);
         while let Some(frame) = frames.next().map_err(super::inbound::invalid_data)? {
-            // What is said may be kept for long, and shares the frame's memory: that must not be the memory of all
-            // that was read with it.
+            // Copy the frame: the extension may hold it for long, and a slice would pin the whole
+            // read buffer.
             let frame = Bytes::copy_from_slice(&frame);
             let weight = (FRAME_OVERHEAD_BYTES + frame.len()).min(RECV_BUDGET_BYTES) as u32;
             let permit = attached

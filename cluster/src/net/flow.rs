@@ -1,61 +1,62 @@
-//! PURE: what goes over a stream that carries a client, and how much of it may be on its way.
+//! PURE: framing and credit-based flow control for a client tunnel.
 //!
-//! All streams of a link share its window, and the forwards are among them. So what comes on any
-//! stream is read at once, and what a client does not take must not have been sent: each end sends
-//! no more than the other has room for, and says how much room there is again.
+//! All streams of a link, including the forwards, share one QUIC window, so every stream must be
+//! read immediately. Backpressure from a slow client therefore has to stop the sender: each end
+//! sends only as much as it has credit for, and grants new credit as its client consumes data.
 //!
-//! A frame is a number (32 bits, big-endian) and what it says follows: so many bytes of the
-//! client's; none, if these have ended; with the highest bit set it grants room for so many more.
+//! A frame starts with a 32-bit big-endian header. A positive value is the length of the client
+//! data that follows, and 0 marks the end of the stream. With the highest bit set, the value grants
+//! that many bytes of credit.
 
 use bytes::{Buf, BytesMut};
 
-/// Bytes that one end may have sent and the other not passed on. Both ends begin with it, so it
-/// must not change without the links' protocol.
+/// Maximum bytes that one end may have sent and the other not yet delivered. Both ends start with
+/// this credit, so changing it changes the link protocol.
 const WINDOW_BYTES: usize = 64 << 10;
 
-/// Room is granted in parts of at least this size: not every byte is worth a frame.
+/// Minimum credit per grant, to avoid a frame for every few bytes.
 const MIN_GRANT_BYTES: usize = WINDOW_BYTES / 4;
 
-/// Bytes of one frame at most.
+/// Maximum payload of one frame.
 pub(super) const MAX_CHUNK_BYTES: usize = 16 << 10;
 
-/// Marks a number that grants room.
+/// Header bit that marks a credit grant.
 const GRANT_FLAG: u32 = 1 << 31;
 
 const HEADER_LEN: usize = size_of::<u32>();
 
-/// The other end does not keep to the rules.
+/// The other end violated the tunnel protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a carried stream is not as agreed")]
 pub(super) struct FlowError;
 
-/// One end of a stream that carries a client.
+/// Flow-control state of one end of a tunnel.
 #[derive(Debug, Default)]
 pub(super) struct FlowControl {
-    /// Bytes that the other end has room for.
+    /// Bytes that this end may still send.
     send_credit: usize,
     /// Bytes that the other end may still send.
     recv_credit: usize,
-    /// Bytes that the client took and for which room was not granted again.
+    /// Bytes that the client consumed and that have not been granted back yet.
     consumed: usize,
-    /// Frames for the other end.
+    /// Encoded frames for the other end.
     link_output: BytesMut,
-    /// Bytes for the client; at most `WINDOW`.
+    /// Bytes for the client; at most `WINDOW_BYTES`.
     client_output: BytesMut,
-    /// The start of a number that has not come whole.
+    /// A partially received header.
     header: [u8; HEADER_LEN],
-    /// Bytes of it.
+    /// Number of header bytes received so far.
     header_len: usize,
-    /// Bytes of the client's that are still to come of a frame.
+    /// Payload bytes still expected for the current frame.
     payload_remaining: usize,
-    /// The client has ended.
+    /// Whether the local client has closed its side.
     local_eof: bool,
-    /// The other end has.
+    /// Whether the other end has closed its side.
     remote_eof: bool,
 }
 
 impl FlowControl {
-    /// The beginning of a stream.
+    /// Creates the state of a new tunnel, with full credit.
     pub(super) fn new() -> Self {
         Self {
             send_credit: WINDOW_BYTES,
@@ -64,7 +65,7 @@ impl FlowControl {
         }
     }
 
-    /// Bytes that may be taken from the client now.
+    /// Returns how many bytes may be read from the client now.
     pub(super) fn read_capacity(&self) -> usize {
         if self.local_eof || !self.link_output.is_empty() {
             return 0;
@@ -72,7 +73,8 @@ impl FlowControl {
         self.send_credit.min(MAX_CHUNK_BYTES)
     }
 
-    /// The client sent these, within the room; nothing is its end.
+    /// Frames bytes read from the client, at most `read_capacity`. An empty slice means end of
+    /// stream.
     pub(super) fn on_client_data(&mut self, bytes: &[u8]) {
         self.put_header(bytes.len() as u32);
         self.link_output.extend_from_slice(bytes);
@@ -80,7 +82,7 @@ impl FlowControl {
         self.local_eof = bytes.is_empty();
     }
 
-    /// These came from the other end.
+    /// Decodes bytes received from the other end.
     pub(super) fn on_link_data(&mut self, mut bytes: &[u8]) -> Result<(), FlowError> {
         while !bytes.is_empty() {
             if self.payload_remaining > 0 {
@@ -101,9 +103,9 @@ impl FlowControl {
         Ok(())
     }
 
-    /// What waits for the other end.
+    /// Returns the bytes to send to the other end, adding a credit grant if one is due.
     pub(super) fn link_output(&mut self) -> &[u8] {
-        // Who has ended needs no more room.
+        // An end that has closed needs no more credit.
         if self.link_output.is_empty() && self.consumed >= MIN_GRANT_BYTES && !self.remote_eof {
             self.put_header(GRANT_FLAG | self.consumed as u32);
             self.recv_credit += self.consumed;
@@ -112,38 +114,38 @@ impl FlowControl {
         &self.link_output
     }
 
-    /// So much of it is on its way.
+    /// Marks `count` bytes of the link output as sent.
     pub(super) fn advance_link_output(&mut self, count: usize) {
         advance(&mut self.link_output, count);
     }
 
-    /// What waits for the client.
+    /// Returns the bytes to write to the client.
     pub(super) fn client_output(&self) -> &[u8] {
         &self.client_output
     }
 
-    /// So much of it the client has.
+    /// Marks `count` bytes of the client output as written.
     pub(super) fn advance_client_output(&mut self, count: usize) {
         advance(&mut self.client_output, count);
         self.consumed += count;
     }
 
-    /// Whether nothing more comes for the client.
+    /// Returns whether the other end has closed and all its data was written to the client.
     pub(super) fn is_client_output_done(&self) -> bool {
         self.remote_eof && self.client_output.is_empty()
     }
 
-    /// Whether one of the two has ended.
+    /// Returns whether at least one direction has closed.
     pub(super) fn is_half_closed(&self) -> bool {
         self.local_eof || self.remote_eof
     }
 
-    /// Whether both have ended, though not all may be passed on yet.
+    /// Returns whether both directions have closed. Data may still be buffered.
     pub(super) fn is_closed(&self) -> bool {
         self.local_eof && self.remote_eof
     }
 
-    /// Whether nothing is left to do.
+    /// Returns whether both directions have closed and all buffers are empty.
     pub(super) fn is_finished(&self) -> bool {
         self.is_closed() && self.link_output.is_empty() && self.client_output.is_empty()
     }
@@ -172,7 +174,8 @@ impl FlowControl {
     }
 }
 
-/// Lets go of the memory, too: most clients say nothing most of the time.
+/// Consumes `count` bytes, and frees the buffer once it is empty: most clients are idle most of the
+/// time.
 fn advance(bytes: &mut BytesMut, count: usize) {
     bytes.advance(count);
     if bytes.is_empty() {

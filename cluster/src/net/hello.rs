@@ -1,5 +1,6 @@
-//! The first exchange on a link, on a stream of its own: the dialer says who it is, the other node
-//! says who it is or why it will not have it.
+//! The hello exchange that opens a link, on a stream of its own.
+//!
+//! The dialer identifies itself. The other node replies with its own identity or with a rejection.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -8,13 +9,13 @@ use quinn::{Connection, RecvStream, SendStream};
 
 use crate::proto::{Hello, Rejection};
 
-/// Longest greeting, in bytes.
+/// Maximum size of an encoded hello.
 const MAX_HELLO_BYTES: usize = 4096;
 
-/// How long the exchange may take.
+/// Timeout of the exchange.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why there was no greeting.
+/// Error during the hello exchange.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HelloError {
     #[error(transparent)]
@@ -29,7 +30,7 @@ pub(super) enum HelloError {
     Refused(Rejection),
 }
 
-/// Greets the node that was dialed.
+/// Sends this node's hello to the dialed node, and returns that node's hello.
 pub(super) async fn initiate(connection: &Connection, own: &Hello) -> Result<Hello, HelloError> {
     let exchange = async {
         let (mut send, receive) = connection.open_bi().await?;
@@ -52,7 +53,7 @@ pub(super) async fn initiate(connection: &Connection, own: &Hello) -> Result<Hel
     Ok(theirs)
 }
 
-/// Hears who dialed.
+/// Reads the dialer's hello. Returns it with the stream for the reply.
 pub(super) async fn accept(connection: &Connection) -> Result<(Hello, SendStream), HelloError> {
     let exchange = async {
         let (send, receive) = connection.accept_bi().await?;
@@ -64,7 +65,7 @@ pub(super) async fn accept(connection: &Connection) -> Result<(Hello, SendStream
     Ok((theirs, send))
 }
 
-/// Answers who dialed.
+/// Sends the dialer this node's hello or a rejection.
 pub(super) async fn respond(
     mut send: SendStream,
     reply: Result<&Hello, &Rejection>,
@@ -78,7 +79,7 @@ pub(super) async fn respond(
             .await
             .map_err(|_| HelloError::Malformed)?;
         send.finish().map_err(|_| HelloError::Malformed)?;
-        // A connection closed at once would take the answer with it.
+        // Closing the connection immediately would discard the reply.
         let _ = send.stopped().await;
         Ok(())
     };
@@ -98,7 +99,7 @@ async fn read(mut receive: RecvStream) -> Result<Bytes, HelloError> {
     buf.map(Bytes::from).map_err(|_| HelloError::Malformed)
 }
 
-/// The name in the greeting must be the one that the certificate is for.
+/// Checks that the peer's certificate was issued for the name in its hello.
 fn check_name(connection: &Connection, theirs: &Hello) -> Result<(), HelloError> {
     let certificates = connection.peer_identity().and_then(|identity| {
         identity
@@ -122,7 +123,7 @@ fn encode(hello: &Hello) -> Bytes {
     bytes.freeze()
 }
 
-/// What is behind the known fields is of a later version, and left alone.
+/// Decodes a hello. Trailing bytes belong to a later version and are ignored.
 fn decode(buf: &mut Bytes) -> Option<Hello> {
     Some(Hello {
         cluster: get_string(buf)?,

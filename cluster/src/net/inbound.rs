@@ -1,5 +1,5 @@
-//! Links from peers: who they are is heard and decided, then everything on them is read. Nothing
-//! is ever sent on them but answers to questions.
+//! Inbound links: accepts a peer, validates its hello, and reads its streams. Only responses are
+//! ever sent on these links.
 
 use std::{
     io,
@@ -25,16 +25,16 @@ use crate::{
     proto::{ControlFrame, Hello, LinkId, PROBE_VERSION},
 };
 
-/// How long a handshake may take.
+/// Timeout of the QUIC handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes taken from a lane at a time.
+/// Maximum bytes read from a stream at once.
 const READ_CHUNK_BYTES: usize = 256 << 10;
 
-/// A peer broke the rules of the link.
+/// QUIC close code for a peer that violated the link protocol.
 const PROTOCOL_ERROR_CODE: u32 = 1;
 
-/// Answers everybody who dials, until the cluster stops.
+/// Accepts inbound connections until the cluster stops.
 pub(crate) async fn serve(core: Arc<Core>) {
     loop {
         // Both are cancel-safe.
@@ -55,7 +55,7 @@ async fn handle_connection(core: Arc<Core>, incoming: Incoming) {
     };
     let connection = match tokio::time::timeout(HANDSHAKE_TIMEOUT, incoming).await {
         Ok(Ok(connection)) => connection,
-        // Who has another cluster's key, or none.
+        // The dialer has another cluster's key, or none.
         Ok(Err(error)) => return reject(&error.to_string()),
         Err(_) => return reject("no handshake in time"),
     };
@@ -65,7 +65,7 @@ async fn handle_connection(core: Arc<Core>, incoming: Incoming) {
     };
     let id = core.next_link_id();
     if let Err(refused) = core.update(|node, now| node.on_inbound_hello(id, theirs.clone(), now)) {
-        // A probe asks for nothing else.
+        // A probe expects to be rejected.
         let is_unexpected =
             refused != crate::proto::Rejection::SelfDial && theirs.protocol != PROBE_VERSION;
         if is_unexpected {
@@ -134,7 +134,7 @@ async fn read_link(
             },
         }
     };
-    // The streams have ended with the connection; what was read of them is still applied.
+    // The streams ended with the connection. Data already read from them is still applied.
     tasks.close();
     tasks.wait().await;
     error
@@ -153,7 +153,7 @@ async fn read_uni(
         GOSSIP_STREAM => read_gossip(core, theirs, stream).await,
         EXTENSION_STREAM => extension::read(core, &peer.name, stream).await,
         RELAY_STREAM => relay::read(core, id, &peer.name, stream).await,
-        // Of a later version.
+        // A stream kind of a later version.
         _ => Ok(()),
     }
 }
@@ -192,7 +192,8 @@ async fn read_forwards(core: &Core, peer: &Peer, mut stream: RecvStream) -> io::
             continue;
         }
         core.record_received(&peer.name, &frames);
-        // Not read further until these are done: what the shards cannot take, the peer holds.
+        // Backpressure: reading pauses until the shards have taken these frames, so the excess
+        // queues up at the peer.
         core.application.deliver(peer, frames).await;
     }
     Ok(())
@@ -222,7 +223,7 @@ async fn handle_bi_stream(
             let Ok(request) = receive.read_to_end(MAX_REQUEST_BYTES).await else {
                 return;
             };
-            // Given up when whoever asked does not wait for it any more.
+            // Cancelled when the requester stops waiting.
             let reply = tokio::select! {
                 reply = core.application.handle_request(&peer, Bytes::from(request)) => reply,
                 _ = send.stopped() => return,

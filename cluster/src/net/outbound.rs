@@ -1,5 +1,7 @@
-//! A link to a peer. Everything that this node has to say to it goes out here: control frames,
-//! forwards, gossip, questions; each on streams of its own, so that none waits for another.
+//! Outbound links, which carry everything that this node sends to a peer.
+//!
+//! Control frames, forwards, gossip and requests use separate streams to avoid head-of-line
+//! blocking.
 
 use std::{
     io,
@@ -28,59 +30,57 @@ use super::{
 };
 use crate::proto::{Hello, LinkId};
 
-/// Gossip messages that wait for one peer; further ones are dropped, as on a network.
+/// Maximum gossip messages queued for one peer. Further ones are dropped, as a network would.
 const GOSSIP_QUEUE_CAPACITY: usize = 16;
 
-/// Clients that one link carries at once, and their requests. Beyond them there is still room for
-/// questions.
+/// Maximum concurrent tunnels and proxied requests on one link. The remaining streams are reserved
+/// for requests between nodes.
 const MAX_PROXIED_CLIENTS: usize = MAX_BI_STREAMS as usize - 1024;
 
-/// Control goes before forwards where both wait for the same network.
+/// Priority of the control stream, which is sent ahead of forwards.
 const CONTROL_PRIORITY: i32 = 1;
 
-/// A link to a peer.
+/// A link that this node dialed and sends on.
 #[derive(Debug)]
 pub(crate) struct OutboundLink {
     pub(crate) id: LinkId,
-    /// Who answered.
+    /// The peer's hello.
     pub(crate) peer: Hello,
     pub(crate) connection: Connection,
-    /// Forwards that wait.
     pub(crate) forward_queue: SendQueue,
-    /// Frames of the extension that wait.
     pub(crate) extension_queue: SendQueue,
-    /// Frames that wait for the relay stream.
     pub(crate) relay_queue: Arc<SendQueue>,
-    /// Gossip that waits.
+    /// Queue of gossip messages.
     pub(crate) gossip: mpsc::Sender<Bytes>,
-    /// What may be carried yet.
+    /// Limits concurrent tunnels and proxied requests.
     proxy_permits: Arc<Semaphore>,
-    /// Notified when the core has a control frame for the peer.
+    /// Notified when the state machine has a control frame for the peer.
     pub(crate) wake: Notify,
-    /// Forwards that were given to it.
+    /// Number of forwards queued on this link.
     pub(crate) forwarded_frames: AtomicU64,
-    /// Pieces of forwards written.
+    /// Number of chunks of forwards written.
     pub(crate) forwarded_chunks: AtomicU64,
     /// Bytes of forwards written.
     pub(crate) forwarded_bytes: AtomicU64,
 }
 
-/// Why a question has no answer.
+/// Error of a request to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// There is no link to the peer, or it was lost.
     #[error("the peer cannot be reached")]
     Unreachable,
-    /// The answer did not come in time.
+    /// The response did not arrive in time.
     #[error("the peer did not answer in time")]
     Timeout,
-    /// The link carries as many clients as it may.
+    /// The link has reached its limit of proxied clients.
     #[error("too many clients are carried to the peer")]
     TooManyClients,
 }
 
 impl OutboundLink {
-    /// A link on which greetings were exchanged, and the gossip that will be given to it.
+    /// Creates a link after a successful hello exchange. Returns it with the receiver of its gossip
+    /// queue.
     pub(super) fn new(
         id: LinkId,
         peer: Hello,
@@ -105,7 +105,7 @@ impl OutboundLink {
         (Arc::new(link), gossip_rx)
     }
 
-    /// Asks the peer and waits for its answer.
+    /// Sends a request to the peer and waits for the response.
     pub(crate) async fn request(&self, request: Bytes) -> Result<Bytes, RequestError> {
         let unreachable = |_| RequestError::Unreachable;
         let (mut send, mut receive) = self.connection.open_bi().await.map_err(unreachable)?;
@@ -121,13 +121,14 @@ impl OutboundLink {
             .map_err(|_| RequestError::Unreachable)
     }
 
-    /// As [`Outbound::ask`], for a question that is a client's request.
+    /// Sends a client's request like [`OutboundLink::request`], counted against the limit of
+    /// proxied clients.
     pub(crate) async fn proxy_request(&self, request: Bytes) -> Result<Bytes, RequestError> {
         let _permit = self.permit()?;
         self.request(request).await
     }
 
-    /// Opens a stream on which a client is carried to the peer.
+    /// Opens a client tunnel to the peer.
     pub(crate) async fn open_tunnel(&self, head: &[u8]) -> Result<ClientTunnel, RequestError> {
         let permit = Some(self.permit()?);
         let unreachable = |_| RequestError::Unreachable;
@@ -148,9 +149,9 @@ impl OutboundLink {
     }
 }
 
-/// Feeds a link until it is lost.
+/// Runs the writers of a link until it is lost.
 pub(super) async fn run(core: Arc<Core>, link: Arc<OutboundLink>, gossip: mpsc::Receiver<Bytes>) {
-    // A task each: what wakes one is no reason to look at the others.
+    // One task per stream, so that waking one does not poll the others.
     let mut writers = JoinSet::new();
     writers.spawn(write_control(core.clone(), link.clone()));
     writers.spawn(write_forwards(link.clone()));
@@ -182,7 +183,7 @@ async fn write_control(core: Arc<Core>, link: Arc<OutboundLink>) -> io::Result<(
         while let Some(frame) = core.update(|node, now| node.next_frame(link.id, now)) {
             stream.write_chunk(length_prefixed(&frame.encode())).await?;
         }
-        // Cancel-safe: a notification that is not taken stays.
+        // Cancel-safe: an unconsumed notification is retained.
         link.wake.notified().await;
     }
 }
@@ -195,7 +196,7 @@ async fn write_forwards(link: Arc<OutboundLink>) -> io::Result<()> {
         stream.write_chunk(chunk).await?;
     }
     stream.finish()?;
-    // Until the peer has all of it, the link must not be closed.
+    // The link must stay open until the peer has received everything.
     let _ = stream.stopped().await;
     Ok(())
 }

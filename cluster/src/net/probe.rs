@@ -1,5 +1,6 @@
-//! Whether another node can be reached, by whoever looks after one: as far as the first words, which
-//! ask to be turned away. Nothing of it is remembered on either side.
+//! Reachability probe for diagnostics.
+//!
+//! The probe connects and sends a hello that is always rejected, so neither side keeps any state.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,37 +17,38 @@ use crate::{
     proto::{Hello, PROBE_VERSION, Rejection},
 };
 
-/// How long a connection may take; a node that is there answers within milliseconds.
+/// Timeout of the QUIC handshake. A running node responds within milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// UDP payload that every path must carry for QUIC (RFC 9000, section 14).
 const MIN_UDP_PAYLOAD: u32 = 1200;
 
-/// The name in the greeting, and in the certificate for it.
+/// Node name in the probe's hello and certificate.
 const PROBE_NODE_NAME: &str = "doctor";
 
-/// A node that answers, of the same key and of the same cluster.
+/// Response of a node that has the same cluster key and cluster name.
 #[derive(Clone, Debug)]
 pub struct ProbeResponse {
-    /// The version of the cluster's protocol that it speaks; see [`crate::proto::PROTOCOL`].
+    /// The node's protocol version; see [`crate::proto::PROTOCOL_VERSION`].
     pub protocol: u32,
-    /// Its certificate, DER: minted by its own clock, and valid from an hour before that.
+    /// The node's certificate in DER. Its validity starts one hour before its issue time, by the
+    /// node's clock.
     pub certificate: Option<Vec<u8>>,
 }
 
-/// Why a node was not reached.
+/// Reason why a probe failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// Nothing could be sent.
+    /// The local endpoint could not be opened.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The address cannot be one.
+    /// The address is invalid.
     #[error("it cannot be dialed: {0}")]
     Address(String),
     /// The node's socket cannot send to an address of that family.
     #[error("its address family (IPv4 or IPv6) is not that of cluster.listen")]
     AddressFamily,
-    /// The routing table has no way there.
+    /// There is no route to the address.
     #[error("no route: {0}")]
     NoRoute(io::Error),
     /// The path cannot carry the packets of a handshake.
@@ -57,13 +59,13 @@ pub enum ProbeError {
         /// The minimum, with IP and UDP headers.
         needed: u32,
     },
-    /// No answer.
+    /// The node did not respond in time.
     #[error("no answer within {} s", CONNECT_TIMEOUT.as_secs())]
     Timeout,
-    /// There was an answer, and then none, or the keys do not fit.
+    /// The handshake was interrupted, or the cluster keys differ.
     #[error("the handshake failed: {0}")]
     Handshake(String),
-    /// It is of another cluster.
+    /// The node belongs to another cluster.
     #[error("it belongs to another cluster")]
     OtherCluster,
 }
@@ -104,7 +106,7 @@ fn check_route(target: SocketAddr) -> Result<(), ProbeError> {
     }
 }
 
-/// Reaches for a node.
+/// Checks whether a node of `cluster` is reachable at `target`.
 pub async fn probe(
     key: &ClusterKey,
     cluster: &str,

@@ -1,8 +1,9 @@
-//! The timers of QUIC connections, which wake a thread only when they must.
+//! QUIC connection timers that avoid needless wakeups.
 //!
-//! A link moves its timer with nearly each packet, and most times never come. tokio's wheel wakes for those all the
-//! same, and once more at each of its own turns: while little is forwarded, that is one wake in three. So each link has
-//! a timer of the kernel, which is a little late: quinn looks at the clock whenever it has a packet, and then needs none.
+//! A link resets its timer with nearly every packet, and most deadlines are never reached. tokio's
+//! timer wheel still wakes for them, and again on each of its own turns: under light traffic that
+//! is one wakeup in three. Each link therefore has a `timerfd` that is armed slightly late. quinn
+//! checks the clock on every packet, so a busy link needs no timer at all.
 
 use std::{
     io,
@@ -26,14 +27,18 @@ use tokio::{
 
 use super::udp_socket::register_fd;
 
-/// An alarm is late by a quarter of its time, within these bounds, while packets follow one another within the upper one.
-/// Else by the lower one: the peer would take an acknowledgement that is late for a long way there and back.
+/// Minimum and maximum slack by which a timer may fire late.
+///
+/// While packets arrive less than the maximum apart, the slack is a quarter of the timeout, clamped
+/// to this range. Otherwise it is the minimum, because the peer would count a late acknowledgement
+/// as round-trip time.
 const TIMER_SLACK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
 
-/// Alarms at once. Each is a file, and strangers can begin connections: further ones have tokio's timers.
+/// Maximum number of `timerfd`s. Each takes a file descriptor and unauthenticated hosts can open
+/// connections, so further connections use tokio's timers.
 const MAX_TIMERFDS: usize = 256;
 
-/// tokio as quinn's runtime, with alarms for timers.
+/// quinn runtime that uses tokio for tasks and `timerfd`s for timers.
 #[derive(Debug)]
 pub(super) struct TimerFdRuntime {
     permits: Arc<Semaphore>,
@@ -77,7 +82,7 @@ impl Runtime for TimerFdRuntime {
 /// The timer of one connection.
 #[derive(Debug)]
 struct TimerFd {
-    /// Never read: each time it rings is an edge (`timerfd_create(2)`, `epoll(7)`).
+    /// Never read: every expiry is an edge-triggered event (`timerfd_create(2)`, `epoll(7)`).
     timer: AsyncFd<OwnedFd>,
     schedule: Schedule,
     _permit: OwnedSemaphorePermit,
@@ -108,28 +113,29 @@ impl AsyncTimer for TimerFd {
             if let Some(at) = self.schedule.rearm_at(now)
                 && self.arm(at - now).is_err()
             {
-                // The kernel refuses only times that make no sense. Too early does no harm: quinn asks again.
+                // The kernel rejects only invalid times. Firing early is harmless: quinn polls
+                // again.
                 return Poll::Ready(());
             }
             match ready!(self.timer.poll_read_ready(cx)) {
                 Ok(mut ready) => ready.clear_ready(),
-                // The runtime ends.
+                // The runtime is shutting down.
                 Err(_) => return Poll::Pending,
             }
         }
     }
 }
 
-/// PURE: for when an alarm is set.
+/// PURE: decides when the kernel timer must be re-armed.
 #[derive(Debug)]
 struct Schedule {
-    /// The time that is waited for.
+    /// The deadline that quinn requested.
     deadline: Instant,
-    /// When it has to be noticed, once that is worked out.
+    /// Deadline plus slack, once computed.
     fire_by: Option<Instant>,
-    /// When the kernel's timer rings.
+    /// Time for which the kernel timer is armed.
     armed_at: Option<Instant>,
-    /// When quinn has last asked, which it does with each packet.
+    /// Time of quinn's last poll. quinn polls on every packet.
     polled_at: Option<Instant>,
 }
 
@@ -147,8 +153,10 @@ impl Schedule {
         (self.deadline, self.fire_by) = (deadline, None);
     }
 
-    /// For when the kernel's timer has to be set, if it has to. That is a system call, so one that would ring too early
-    /// stays while it is more than half the way.
+    /// Returns the time to re-arm the kernel timer for, or `None` if it can stay as it is.
+    ///
+    /// Re-arming costs a system call, so a timer that would fire early is left armed while it
+    /// covers more than half of the remaining time.
     fn rearm_at(&mut self, now: Instant) -> Option<Instant> {
         let left = self.deadline.saturating_duration_since(now);
         let slack = match self.polled_at.replace(now) {
@@ -193,7 +201,7 @@ mod tests {
         assert_eq!(set, 51);
     }
 
-    /// Beyond 25 ms, a peer counts the wait for an acknowledgement into the round trip (RFC 9002, 5.3).
+    /// Beyond 25 ms, a peer counts the acknowledgement delay as round-trip time (RFC 9002, 5.3).
     #[test]
     fn only_busy_link_gets_extra_slack() {
         let start = Instant::now();

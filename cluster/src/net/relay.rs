@@ -32,16 +32,16 @@ use crate::{
     },
 };
 
-/// Bytes of frames that may wait for one link. The oldest are dropped, and QUIC retransmits them.
+/// Maximum bytes of frames queued for one link. The oldest are dropped, and QUIC retransmits them.
 pub(super) const QUEUE_CAPACITY: usize = 2 << 20;
-/// Bytes taken from a stream at a time.
+/// Maximum bytes read from a stream at once.
 const READ_SIZE: usize = 256 << 10;
 
-/// One node's state of relaying.
+/// Relaying state of this node.
 pub(crate) struct Relay {
     socket: Arc<QuicSocket>,
     paths: Mutex<Paths>,
-    /// Makes the token of each peer's direct probes, which others cannot guess.
+    /// Derives an unguessable token for each peer's direct probes.
     tokens: RandomState,
     forwarded_bytes: AtomicU64,
 }
@@ -75,7 +75,7 @@ impl Relay {
     }
 }
 
-/// Runs a round of path selection at each beat, until the cluster stops.
+/// Runs a round of path selection on each aligned tick, until the cluster stops.
 pub(crate) async fn select_paths(core: Arc<Core>) {
     let mut ticks = aligned_timer::aligned_interval(aligned_timer::ALIGNED_TICK);
     let mut probed = Vec::new();
@@ -84,7 +84,7 @@ pub(crate) async fn select_paths(core: Arc<Core>) {
     }
 }
 
-/// Runs one round. `probed` holds the peers with a direct probe under way.
+/// Runs one round. `probed` holds the peers with a direct probe in flight.
 fn run_round(core: &Core, probed: &mut Vec<Arc<str>>) {
     let (relay, peers) = (&core.relay, sample_peers(core));
     let tunnel = &relay.socket.tunnel;
@@ -181,7 +181,7 @@ fn send(core: &Core, to: &str, hop: Hop, peer: &str, body: RelayBody<'_>) {
     }
 }
 
-/// Feeds a link's relay stream; never ends before the link does.
+/// Writes a link's relay stream. Never returns before the link closes.
 pub(super) async fn write(link: Arc<OutboundLink>) -> io::Result<()> {
     // A peer of an earlier version stops the stream, and is still a peer.
     let _ = write_queue(&link).await;

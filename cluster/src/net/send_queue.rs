@@ -1,5 +1,7 @@
-//! What waits for one peer. Bounded in bytes: beyond it the oldest give way, since a peer that
-//! cannot keep up shall cost neither memory nor anybody's time, and what is newest is worth most.
+//! Per-peer send queue, bounded in bytes.
+//!
+//! On overflow the oldest frames are dropped: a slow peer must neither use unbounded memory nor
+//! block senders, and the newest frames are the most valuable.
 
 use std::{
     collections::VecDeque,
@@ -9,10 +11,10 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use tokio::sync::Notify;
 
-/// Bytes that go out in one piece.
+/// Maximum size of a chunk of coalesced frames.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
 
-/// The queue of forwards to one peer.
+/// A bounded queue of frames for one peer.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
     max_bytes: usize,
@@ -24,12 +26,12 @@ pub(crate) struct SendQueue {
 struct QueueState {
     frames: VecDeque<Bytes>,
     bytes: usize,
-    /// Nothing more is taken in.
+    /// Whether new frames are rejected.
     closed: bool,
 }
 
 impl SendQueue {
-    /// A queue of at most so many bytes.
+    /// Creates a queue that holds at most `max_bytes`.
     pub(crate) fn new(max_bytes: usize) -> Self {
         Self {
             max_bytes,
@@ -38,7 +40,7 @@ impl SendQueue {
         }
     }
 
-    /// Queues a frame; returns how many older ones gave way.
+    /// Queues a frame. Returns the number of frames dropped.
     pub(crate) fn push(&self, frame: Bytes) -> u64 {
         let mut state = self.lock();
         if state.closed {
@@ -61,14 +63,14 @@ impl SendQueue {
         dropped
     }
 
-    /// Takes no more frames; what waits still goes out.
+    /// Rejects further frames. Queued frames are still sent.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.pushed.notify_one();
     }
 
-    /// The next bytes to write: everything that waits, up to a piece; none once the lane is closed
-    /// and empty. Cancel-safe.
+    /// Waits for queued frames and returns them as one chunk of up to `MAX_CHUNK_BYTES`. Returns
+    /// `None` once the queue is closed and empty. Cancel-safe.
     pub(crate) async fn next(&self) -> Option<Bytes> {
         loop {
             if let Some(chunk) = self.take_chunk() {
@@ -81,7 +83,6 @@ impl SendQueue {
         }
     }
 
-    /// Bytes that wait.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.lock().bytes
     }
@@ -133,7 +134,7 @@ mod tests {
             assert_eq!(queue.push(Bytes::from(frame)), 0);
         }
         assert_eq!(queue.push(Bytes::from("cccc")), 1);
-        // One that is too long by itself still goes, alone.
+        // A frame larger than the limit is still sent, alone.
         assert_eq!(queue.push(Bytes::from("dddddddddddddddd")), 2);
         assert_eq!(queue.next().await.unwrap(), "dddddddddddddddd");
     }

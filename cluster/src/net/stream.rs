@@ -1,48 +1,48 @@
-//! Kinds of streams, and frames on them.
+//! Stream kinds, and the length-prefixed framing used on streams.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// First byte of a one-way stream: the core's frames, in order.
+/// First byte of a unidirectional stream of control frames.
 pub(super) const CONTROL_STREAM: u8 = 1;
-/// First byte of a one-way stream: forwards, in order.
+/// First byte of a unidirectional stream of forwards.
 pub(super) const FORWARD_STREAM: u8 = 2;
-/// First byte of a one-way stream: one gossip message.
+/// First byte of a unidirectional stream with one gossip message.
 pub(super) const GOSSIP_STREAM: u8 = 3;
-/// First byte of a one-way stream: frames of the extension, in order.
+/// First byte of a unidirectional stream of extension frames.
 pub(super) const EXTENSION_STREAM: u8 = 4;
-/// First byte of a one-way stream: frames that go through a relay.
+/// First byte of a unidirectional stream of relayed frames.
 pub(super) const RELAY_STREAM: u8 = 5;
-/// First byte of a two-way stream: a question, then its answer.
+/// First byte of a bidirectional stream with one request and its response.
 pub(super) const REQUEST_STREAM: u8 = 1;
-/// First byte of a two-way stream: a head with its length, the answer to it, then a client's bytes
-/// both ways.
+/// First byte of a client tunnel: a length-prefixed head and its reply, then client data in both
+/// directions.
 pub(super) const TUNNEL_STREAM: u8 = 2;
 
-/// Longest frame on a lane. Payloads of the daemon's API are far below it.
+/// Maximum frame size. Payloads of the daemon's API are far smaller.
 pub(super) const MAX_FRAME_BYTES: usize = 32 << 20;
-/// Longest gossip message; chitchat's own bound is that of a UDP datagram.
+/// Maximum gossip message size. chitchat's own limit is that of a UDP datagram.
 pub(super) const MAX_GOSSIP_BYTES: usize = 64 << 10;
-/// Longest question.
+/// Maximum request size.
 pub(super) const MAX_REQUEST_BYTES: usize = 32 << 20;
-/// Longest answer: the sockets of a large node.
+/// Maximum response size, large enough to list the sockets of a large node.
 pub(super) const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// A frame is longer than any can be.
+/// A frame's length exceeds `MAX_FRAME_BYTES`.
 #[derive(Debug, thiserror::Error)]
 #[error("a frame of {0} bytes")]
 pub(super) struct FrameTooLong(usize);
 
-/// Cuts a stream of bytes into frames, each behind its length (32 bits, big-endian).
+/// Splits a byte stream into frames with a 32-bit big-endian length prefix.
 #[derive(Debug, Default)]
 pub(super) struct FrameDecoder(BytesMut);
 
 impl FrameDecoder {
-    /// Takes bytes in.
+    /// Appends received bytes.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
 
-    /// The next whole frame.
+    /// Returns the next complete frame, if any.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, FrameTooLong> {
         let Some(head) = self.0.first_chunk::<4>() else {
             return Ok(None);
@@ -59,7 +59,7 @@ impl FrameDecoder {
     }
 }
 
-/// A frame with its length before it.
+/// Returns `frame` prefixed with its length.
 pub fn length_prefixed(frame: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(4 + frame.len());
     bytes.extend_from_slice(&(frame.len() as u32).to_be_bytes());

@@ -22,7 +22,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use super::send_queue::SendQueue;
 use crate::proto::{Hop, RelayBody, RelayFrame, path_probe};
 
-/// Relayed packets that may wait for the endpoint; further ones are dropped, as by a full socket.
+/// Maximum relayed packets queued for the endpoint. Further ones are dropped, as by a full socket.
 const INBOX_CAPACITY: usize = 4096;
 
 /// Batches of packets that are kept for each route, to be sent again through a new relay.
@@ -42,11 +42,11 @@ pub(super) struct RelayTunnel {
     reader: AtomicWaker,
 }
 
-/// The way to a peer that is relayed, or may be soon.
+/// The route to a peer that is relayed, or may be soon.
 #[derive(Debug)]
 pub(super) struct Route {
     peer: Arc<str>,
-    /// The peer's address as the socket writes it.
+    /// The peer's address, in the socket's address family.
     address: SocketAddr,
     /// Largest packet that is relayed. QUIC must not discover an MTU that the direct path lacks.
     mtu: usize,
@@ -129,7 +129,8 @@ impl RelayTunnel {
         self.reader.wake();
     }
 
-    /// Does [`Tunnel::receive`], or has the task woken at the next [`Tunnel::inject`].
+    /// Calls [`RelayTunnel::receive`], or registers the task to be woken by the next
+    /// [`RelayTunnel::inject`].
     pub(super) fn poll_receive(
         &self,
         cx: &Context<'_>,
@@ -165,19 +166,19 @@ impl RelayTunnel {
         Some(count)
     }
 
-    /// Watches for replies with these tokens, instead of the earlier ones.
+    /// Replaces the set of probe tokens whose replies are expected.
     pub(super) fn expect_replies(&self, tokens: impl Iterator<Item = u64>) {
         let mut probes = self.probes.lock();
         *probes = tokens.map(|token| (token, false)).collect();
         self.probes.is_in_use.store(!probes.is_empty(), Relaxed);
     }
 
-    /// Whether a reply with this token has come since [`Tunnel::expect_replies`].
+    /// Returns whether a reply with this token has arrived since [`RelayTunnel::expect_replies`].
     pub(super) fn has_reply(&self, token: u64) -> bool {
         self.probes.lock().get(&token) == Some(&true)
     }
 
-    /// Looks for replies to probes among packets that came directly.
+    /// Scans directly received packets for probe replies.
     pub(super) fn inspect(&self, buffers: &[IoSliceMut<'_>], meta: &[RecvMeta]) {
         let Some(mut probes) = self.probes.lock_if_in_use() else {
             return;
@@ -207,7 +208,7 @@ impl Route {
         }
     }
 
-    /// Takes over from the route of the round before, and replays its frames if the relay is new.
+    /// Takes over from the previous round's route, and replays its frames if the relay is new.
     fn take_over_from(&mut self, old: Route) {
         self.recent = old.recent;
         if let Some(queue) = &self.queue
@@ -219,7 +220,7 @@ impl Route {
         }
     }
 
-    /// Keeps a frame for a replay, and queues it if there is a relay. Returns whether there is.
+    /// Buffers a frame for replay and queues it for the relay. Returns whether there is a relay.
     fn send(&mut self, frame: Bytes) -> bool {
         if self.recent.len() == REPLAY_CAPACITY {
             self.recent.pop_front();

@@ -1,8 +1,9 @@
-//! The UDP socket of QUIC connections.
+//! The UDP socket under the QUIC endpoint.
 //!
-//! Kernels tell, too, that a datagram has left the buffer. Who listens for that, as quinn's own socket does, is woken
-//! once more for each one that it sends, and has nothing to do. Here it is asked for only while the buffer is full.
-//! Each connection asks by a file of its own, so this is for the links of a node, which are few.
+//! The kernel signals writability whenever a datagram leaves the send buffer. quinn's own socket
+//! always subscribes to that, which costs one useless wakeup per datagram sent. This socket
+//! subscribes only while the buffer is full. Each waiting connection then uses its own file
+//! descriptor, which is acceptable because a node has few links.
 
 use std::{
     io::{self, IoSliceMut},
@@ -24,12 +25,12 @@ use tokio::io::{Interest, unix::AsyncFd};
 
 use super::tunnel::RelayTunnel;
 
-/// A socket that wakes whoever reads from it.
+/// A UDP socket that is registered with the runtime for reads only.
 #[derive(Debug)]
 pub(crate) struct QuicSocket {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// Whether the kernel has taken no more.
+    /// Whether a send has failed because the kernel's buffer is full.
     is_full: AtomicBool,
     is_ipv6: bool,
     /// Packets that go through a relay instead.
@@ -37,7 +38,7 @@ pub(crate) struct QuicSocket {
 }
 
 impl QuicSocket {
-    /// Within a runtime, which reads from it.
+    /// Wraps `socket`. Must be called within the runtime that will read from it.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Arc::new(Self {
@@ -49,7 +50,8 @@ impl QuicSocket {
         }))
     }
 
-    /// Returns an address as QUIC writes it for this socket, or `None` if that lacks its family.
+    /// Converts an address to this socket's family, or returns `None` if the socket cannot reach
+    /// it.
     pub(super) fn to_socket_family(&self, address: SocketAddr) -> Option<SocketAddr> {
         match (address, self.is_ipv6) {
             (SocketAddr::V4(v4), true) => Some((v4.ip().to_ipv6_mapped(), v4.port()).into()),
@@ -58,7 +60,7 @@ impl QuicSocket {
         }
     }
 
-    /// Sends one packet past any relay. A failure counts as its loss.
+    /// Sends one packet directly, bypassing any relay. A failure counts as packet loss.
     pub(super) fn send_direct(&self, destination: SocketAddr, contents: &[u8]) {
         let transmit = Transmit {
             destination,
@@ -71,7 +73,7 @@ impl QuicSocket {
     }
 }
 
-/// Has the runtime watch a file that is owned.
+/// Registers an owned file descriptor with the runtime.
 #[expect(
     deprecated,
     reason = "what replaces it is unsafe, for types that may change their descriptor: an owned file may not"
@@ -121,7 +123,8 @@ impl AsyncUdpSocket for QuicSocket {
             let socket = self.socket.get_ref().into();
             match self.state.recv(socket, buffers, meta) {
                 Ok(count) => {
-                    // Linux fills all buffers while there is something. What comes now wakes again.
+                    // Linux fills all buffers if it can, so the socket is drained. The next
+                    // datagram wakes the task again.
                     if cfg!(target_os = "linux") && count < buffers.len() {
                         ready.clear_ready();
                     }
@@ -129,7 +132,8 @@ impl AsyncUdpSocket for QuicSocket {
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) => {
-                    // One that is returned ends all connections; what comes next may well be read.
+                    // Returning the error would close all connections, although the next read may
+                    // succeed.
                     if error.kind() != io::ErrorKind::WouldBlock {
                         tracing::warn!(%error, "cannot read from peers");
                     }
@@ -156,11 +160,11 @@ impl AsyncUdpSocket for QuicSocket {
     }
 }
 
-/// Tells one connection whether it may send.
+/// Tells one connection when the socket is writable.
 #[derive(Debug)]
 struct WritablePoller {
     socket: Arc<QuicSocket>,
-    /// The same socket, by a name of its own, for as long as it is full.
+    /// A duplicate of the socket's descriptor, registered for writability while the buffer is full.
     writable_fd: Option<AsyncFd<UdpSocket>>,
 }
 
@@ -175,7 +179,8 @@ impl UdpPoller for WritablePoller {
             }
             match &self.writable_fd {
                 Some(writable_fd) => drop(ready!(writable_fd.poll_write_ready(cx))?),
-                // With no file left: an error would end the connection, so it is tried again soon.
+                // Out of file descriptors. An error would close the connection, so retry soon
+                // instead.
                 None => {
                     cx.waker().wake_by_ref();
                     return Poll::Pending;
@@ -200,8 +205,8 @@ mod tests {
         UdpSocket::bind("127.0.0.1:0").expect("there is a port")
     }
 
-    /// Whether the kernel is to tell that there is room in the buffer of a socket, by whichever name
-    /// of it: `epoll_ctl(2)`, and `proc_pid_fdinfo(5)` for how that is shown.
+    /// Returns whether any descriptor of `socket` is registered for `EPOLLOUT`. See `epoll_ctl(2)`
+    /// and `proc_pid_fdinfo(5)`.
     fn is_registered_for_writable(socket: &UdpSocket) -> bool {
         const EPOLLOUT: u32 = 4;
         let inode = |fd: i32| std::fs::read_link(format!("/proc/self/fd/{fd}")).ok();
@@ -249,7 +254,7 @@ mod tests {
         }
     }
 
-    /// Loopback takes whatever is sent, so the buffer is only said to be full.
+    /// Loopback never fills the send buffer, so the test only sets the flag.
     #[tokio::test]
     async fn registers_for_writable_only_while_buffer_is_full() {
         let ours = QuicSocket::new(socket()).expect("it is a socket");

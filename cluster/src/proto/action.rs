@@ -1,4 +1,4 @@
-//! What the edge is to do, or to tell the rest of the daemon.
+//! Actions that the state machine returns to the I/O layer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,55 +7,57 @@ use bytes::Bytes;
 
 use super::{InterestSummary, Lifecycle, Rejection, TtlAmount};
 
-/// A connection to or from a peer; unique in the process. The edge gives them out.
+/// Process-wide unique id of a link in either direction, assigned by the I/O layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LinkId(pub u64);
 
-/// Done in the order in which they come.
+/// A step for the I/O layer to execute. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Dial: the answer is `link_out_up`, `dial_refused` or `dial_failed`, within ten seconds.
+    /// Dial an address, and report `on_outbound_up`, `on_dial_rejected` or `on_dial_failed` within
+    /// ten seconds.
     Dial { address: SocketAddr },
-    /// Close a link, of either direction. It is forgotten here: nothing more need be said of it,
-    /// and what comes from it is refused.
+    /// Close a link in either direction. The state machine has already forgotten it: its closing
+    /// need not be reported, and further frames from it are rejected.
     CloseLink(LinkId),
-    /// `next_frame` has something for this outbound link. Comes once; again only after
-    /// `next_frame` has answered `None`.
+    /// `next_frame` has a frame for this outbound link. Not emitted again until `next_frame` has
+    /// returned `None`.
     WakeWriter(LinkId),
-    /// A peer is there. Its state follows at once, its link when there is one.
+    /// A peer has joined. `PeerState` follows immediately, and `Linked` once there is a link.
     PeerUp {
-        /// Its bit in the answers of `route`.
+        /// The peer's bit position in the masks that `route` returns.
         slot: u8,
         name: Arc<str>,
         generation: u64,
         address: SocketAddr,
     },
-    /// A peer is gone, or this start of it; its slot is free.
+    /// A peer, or this generation of it, is gone. Its slot is free.
     PeerDown { slot: u8, name: Arc<str> },
-    /// A peer's lifecycle, after it came up and whenever it changes.
+    /// A peer's lifecycle state, emitted after it joins and on every change.
     PeerState { slot: u8, lifecycle: Lifecycle },
     /// Forwards to the peer can go over this outbound link.
     Linked { slot: u8, link: LinkId },
-    /// They cannot any more.
+    /// The peer's outbound link is gone.
     Unlinked { slot: u8 },
-    /// This node's own lifecycle, to be gossiped.
+    /// Publish this node's lifecycle state through gossip.
     Lifecycle(Lifecycle),
-    /// This node's own interest, to be gossiped.
+    /// Publish this node's interest summary through gossip.
     InterestChanged(InterestSummary),
-    /// [`Node::floor`](super::Node::floor) is this now: joins up to it can be acknowledged. It
-    /// falls only from `u64::MAX`, when a first peer appears, and then covers all joins so far.
+    /// The new value of [`Node::ack_watermark`](super::Node::ack_watermark): joins up to it can be
+    /// confirmed. It decreases only from `u64::MAX_HELLO_BYTES`, when the first peer appears, and
+    /// then covers all joins so far.
     AckWatermark(u64),
-    /// What all other nodes contribute to a key that this node contributes to.
+    /// The other nodes' counts for a key that this node also counts.
     RemoteCounts {
         key: Bytes,
-        /// All that the others have, in place of what was said before.
+        /// Replaces all previously reported parts.
         parts: Vec<TtlAmount>,
     },
-    /// A node turned this one away, and a configuration must change. Told again only when another
-    /// thing is said, or after it was not said for a while. A node whose name is taken stays
-    /// joining.
+    /// Another node rejected this one because of a configuration conflict. Emitted again only if
+    /// the reason changes or the conflict had expired. A node whose name is taken stays in
+    /// `Joining`.
     Conflict {
-        /// Who said so; for a name, that may be its holder, as gossip has it.
+        /// The rejecting node or, for a name conflict found through gossip, the holder of the name.
         address: SocketAddr,
         refused: Rejection,
     },

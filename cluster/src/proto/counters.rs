@@ -1,10 +1,12 @@
-//! Sums over all nodes, for limits that hold across the cluster.
+//! Cluster-wide counters, for limits that apply across nodes.
 //!
-//! A key (a user's events, an address's connections) has one owner: the ready node whose name
-//! hashes highest with it. Each node reports what it counts to the owner, which tells every other
-//! node that counts the key what all but that one have. Both are coalesced to one exchange per
-//! 100 ms. Amounts end by time, told in milliseconds from now, so that clocks need not agree. What
-//! a node counted stays with the owner until then, also when that node dies.
+//! Each key (a user's events, an address's connections) has one owner: the ready node chosen by
+//! rendezvous hashing. Every node *reports* its count to the owner, which *answers* each
+//! contributing node with the counts of all the others. Reports and answers are coalesced into one
+//! exchange per 100 ms.
+//!
+//! Amounts expire. Their lifetimes are sent as relative milliseconds, so clocks need not agree. The
+//! owner keeps a node's amounts until they expire, even if that node dies.
 
 mod owned;
 mod parts;
@@ -24,51 +26,52 @@ pub(crate) use parts::MAX_PARTS;
 pub(crate) use parts::TtlAmount;
 use table::ExpiringMap;
 
-/// Longer keys are not exchanged.
+/// Maximum key length. Longer keys are not exchanged.
 pub(crate) const MAX_KEY_BYTES: usize = 1024;
-/// Keys that a node counts, and keys that it owns, at most; those that end first go first.
+/// Maximum number of keys that a node counts, and of keys that it owns. The earliest to expire are
+/// evicted first.
 const MAX_KEYS: usize = 1 << 18;
-/// How often counts are exchanged.
 const EXCHANGE_INTERVAL_MS: u64 = 100;
-/// How long after a change of owners nobody is told: first all must have heard of it by gossip and
-/// have reported to the new ones, or the sums would be too low for a moment.
+/// Time after a change of owners during which no answers are sent. All nodes must first learn of
+/// the change and report to the new owners, or the sums would briefly be too low.
 const REBALANCE_GRACE_MS: u64 = 1000;
-/// How long a count that was withdrawn is remembered if it is not known when it would have ended.
+/// Time for which a withdrawn count is remembered if its original expiry is unknown.
 const WITHDRAWN_TTL_MS: u64 = 600_000;
 
-/// What this node counts, what it owns, and what is to be said of both.
+/// This node's counts, the keys that it owns, and the pending reports and answers.
 #[derive(Debug)]
 pub(crate) struct Counters {
     name: Arc<str>,
     /// Nodes that own keys, with the hashes of their names.
     owners: Vec<(u64, Arc<str>)>,
     local: ExpiringMap<LocalCount>,
-    /// Keys of `mine` to be reported at the next exchange.
+    /// Keys of `local` to report at the next exchange.
     changed: VecDeque<Bytes>,
     owned: OwnedCounters,
-    /// What is to be said on the link to each node that has one.
+    /// Pending reports and answers for each linked node.
     outboxes: BTreeMap<Arc<str>, Outbox>,
     exchanged_at_ms: u64,
-    /// Until when nobody is told.
+    /// No answers are sent before this time.
     grace_until_ms: u64,
     rules: Rules,
 }
 
-/// What this node counts of a key.
+/// This node's count for one key.
 #[derive(Debug, Default)]
 struct LocalCount {
     hash: u64,
     parts: Vec<ExpiringAmount>,
-    /// The hash of the owner's name that it was reported to.
+    /// Name hash of the owner that the count was last reported to.
     reported_to: Option<u64>,
-    /// Whether the owner must be asked for the others'.
+    /// Whether the next report must request the other nodes' counts.
     needs_answer: bool,
     is_queued: bool,
-    /// The hash of the name of the node for whose link it waits, and will be said as it is then.
+    /// Name hash of the node whose outbox holds this key. The value is read when the frame is
+    /// built.
     queued_for: Option<u64>,
 }
 
-/// Keys of which there is something to say on one link.
+/// Keys with a pending report or answer on one link.
 #[derive(Debug, Default)]
 struct Outbox {
     reports: VecDeque<Bytes>,
@@ -90,13 +93,13 @@ impl Counters {
         }
     }
 
-    /// Whether nothing is counted, here or for others.
+    /// Returns whether this node neither counts nor owns any key.
     pub(crate) fn is_empty(&self) -> bool {
         self.local.is_empty() && self.owned.is_empty()
     }
 
-    /// What this node counts of a key has changed to this. Without parts it is withdrawn, which is
-    /// remembered as long as an earlier report may be kept elsewhere.
+    /// Sets this node's count for a key. Empty `parts` withdraw the count; the withdrawal is
+    /// remembered for as long as another node may hold an earlier report.
     pub(crate) fn set_count(&mut self, key: Bytes, parts: &[TtlAmount], now_ms: u64) {
         if key.len() > MAX_KEY_BYTES {
             return;
@@ -124,8 +127,8 @@ impl Counters {
         }
     }
 
-    /// The nodes that own keys, by name and sorted; this one's if there is none. What has another
-    /// owner now is reported to it.
+    /// Sets the nodes that own keys, which must not be empty. Keys whose owner changed are reported
+    /// to the new owner.
     pub(crate) fn set_owners(&mut self, owners: BTreeSet<Arc<str>>, now_ms: u64) {
         if self.owners.iter().map(|it| &it.1).eq(owners.iter()) {
             return;
@@ -143,7 +146,8 @@ impl Counters {
         self.grace_until_ms = now_ms + REBALANCE_GRACE_MS;
     }
 
-    /// There is a new link to a node: what was said on an earlier one may be lost.
+    /// Handles a new link to a node by resending everything, as frames on an earlier link may have
+    /// been lost.
     pub(crate) fn link_up(&mut self, name: &Arc<str>) {
         self.outboxes.insert(name.clone(), Outbox::default());
         let name_hash = stable_hash(name.as_bytes());
@@ -160,12 +164,12 @@ impl Counters {
         }
     }
 
-    /// There is no link to a node any more.
+    /// Discards the outbox of a node whose link is gone.
     pub(crate) fn link_down(&mut self, name: &str) {
         self.outboxes.remove(name);
     }
 
-    /// A node reports what it counts.
+    /// Applies a node's report of its counts.
     pub(crate) fn on_report(&mut self, from: &Arc<str>, entries: Vec<ReportEntry>, now_ms: u64) {
         for ReportEntry {
             key,
@@ -179,15 +183,14 @@ impl Counters {
         }
     }
 
-    /// Whether an answer to this key by that node counts: it is the owner, and this node counts the
-    /// key.
+    /// Returns whether an answer for `key` is valid: `from` owns the key, and this node counts it.
     pub(crate) fn accepts_answer_from(&self, from: &str, key: &Bytes) -> bool {
         let local = self.local.get(key);
         local.is_some_and(|local| *owner(&self.owners, local.hash).1 == *from)
     }
 
-    /// Every 100 ms: sorts what has changed by whom it must be told. Returns what this node itself
-    /// must be told, as the owner.
+    /// Queues the changed keys for the nodes that need them, at most once every 100 ms. Returns the
+    /// answers for this node itself, for keys that it owns.
     pub(crate) fn exchange(&mut self, now_ms: u64) -> Vec<(Bytes, Vec<TtlAmount>)> {
         if now_ms < self.exchanged_at_ms + EXCHANGE_INTERVAL_MS {
             return Vec::new();
@@ -239,14 +242,14 @@ impl Counters {
         own
     }
 
-    /// Whether there is something to say on the link to a node.
+    /// Returns whether a report or answer is queued for a node.
     pub(crate) fn has_pending(&self, name: &str) -> bool {
         self.outboxes
             .get(name)
             .is_some_and(|outbox| !outbox.reports.is_empty() || !outbox.answers.is_empty())
     }
 
-    /// The next frame on the link to a node.
+    /// Builds the next frame for the link to a node.
     pub(crate) fn next_frame(&mut self, name: &str, now_ms: u64) -> Option<ControlFrame> {
         let outbox = self.outboxes.get_mut(name)?;
         let name_hash = stable_hash(name.as_bytes());
@@ -283,8 +286,8 @@ impl Counters {
     }
 }
 
-/// The owner of a key: rendezvous hashing (Thaler, Ravishankar 1996), so that few keys move when a
-/// node comes or goes. There is always one.
+/// Returns the owner of a key, by rendezvous hashing (Thaler, Ravishankar 1996), so that few keys
+/// move when a node joins or leaves. `owners` is never empty.
 fn owner(owners: &[(u64, Arc<str>)], key: u64) -> &(u64, Arc<str>) {
     owners
         .iter()
@@ -292,7 +295,7 @@ fn owner(owners: &[(u64, Arc<str>)], key: u64) -> &(u64, Arc<str>) {
         .expect("this node owns keys when no other does")
 }
 
-/// Has keys reported at the next exchange, with the wish to be told of the others.
+/// Queues the matching keys for the next exchange, each with a request for the other nodes' counts.
 fn queue_reports(
     local: &mut ExpiringMap<LocalCount>,
     changed: &mut VecDeque<Bytes>,
@@ -307,7 +310,7 @@ fn queue_reports(
     }
 }
 
-/// A copy of its own: a key must not keep the frame that it came in.
+/// Copies a key, so that it does not pin the frame that it arrived in.
 fn detach_key(key: Bytes) -> Bytes {
     Bytes::copy_from_slice(&key)
 }

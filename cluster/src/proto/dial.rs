@@ -1,66 +1,67 @@
-//! Whom to dial, and when again.
+//! Decides which addresses to dial, with exponential backoff after failures.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The pause after the first failure; it doubles with each.
+/// Backoff after the first failure. It doubles with each further failure.
 const MIN_BACKOFF_MS: u64 = 100;
-/// The longest pause.
+/// Upper bound of the backoff.
 const MAX_BACKOFF_MS: u64 = 2000;
-/// An address that gossip has not wanted for so long, and of no peer, is forgotten.
+/// Time after gossip's last request at which an address is forgotten, unless it belongs to a peer.
 const TARGET_TTL_MS: u64 = 60_000;
-/// A link that lasted so long was a good one: its loss is the first failure.
+/// Minimum lifetime of a link for its loss to reset the backoff.
 const STABLE_LINK_MS: u64 = 2000;
-/// The edge answers every dial; should it not, another is made after this.
+/// Time after which a dial without a result is retried. The I/O layer should always report one
+/// sooner.
 const DIAL_TIMEOUT_MS: u64 = 10_000;
-/// Addresses that gossip may want at most; more are not dialled.
+/// Maximum number of addresses that gossip may request. Further ones are not dialed.
 const MAX_TARGETS: usize = 1024;
 
-/// All addresses that are, or may have to be, dialled.
+/// Dial state of all addresses that are, or may have to be, dialed.
 #[derive(Debug, Default)]
 pub(crate) struct Dialer {
     targets: BTreeMap<SocketAddr, DialTarget>,
 }
 
-/// One address.
+/// Dial state of one address.
 #[derive(Debug, Default)]
 pub(crate) struct DialTarget {
-    /// Who should be there.
+    /// Name of the node expected at the address.
     name: Option<Arc<str>>,
-    /// When gossip last wanted to reach it.
+    /// Time at which gossip last requested the address.
     requested_at_ms: Option<u64>,
-    /// Since when it has been tried in vain.
+    /// Start of the current series of unsuccessful attempts.
     failing_since_ms: Option<u64>,
-    /// Failures in a row.
+    /// Number of consecutive failures.
     failures: u32,
     state: DialState,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum DialState {
-    /// To be dialled at once.
+    /// To be dialed immediately.
     #[default]
     Due,
-    /// Being dialled since.
+    /// A dial has been in flight since this time.
     Dialing(u64),
-    /// To be dialled then.
+    /// To be dialed again at this time.
     Backoff(u64),
-    /// Linked since.
+    /// Linked since this time.
     Linked(u64),
-    /// This node's own.
+    /// The address is this node's own.
     OwnAddress,
 }
 
 impl Dialer {
-    /// Gossip wants to reach an address.
+    /// Records that gossip needs a link to `address`.
     pub(crate) fn request_dial(&mut self, address: SocketAddr, now_ms: u64) {
         if self.targets.len() < MAX_TARGETS || self.targets.contains_key(&address) {
             self.target(address).requested_at_ms = Some(now_ms);
         }
     }
 
-    /// A peer is to be reached at an address.
+    /// Records that the peer `name` is reachable at `address`.
     pub(crate) fn set_peer_address(&mut self, address: SocketAddr, name: &Arc<str>) {
         let target = self.target(address);
         if target.name.as_ref() != Some(name) {
@@ -68,7 +69,7 @@ impl Dialer {
         }
     }
 
-    /// A dial has failed. True for the first failure in a row.
+    /// Records a failed dial and backs off. Returns `true` for the first of consecutive failures.
     pub(crate) fn on_dial_failed(&mut self, address: SocketAddr, now_ms: u64, random: u64) -> bool {
         let Some(target) = self.targets.get_mut(&address) else {
             return false;
@@ -78,12 +79,12 @@ impl Dialer {
         is_first
     }
 
-    /// The address is this node's own.
+    /// Marks an address as this node's own, so that it is not dialed again.
     pub(crate) fn mark_own_address(&mut self, address: SocketAddr) {
         self.target(address).state = DialState::OwnAddress;
     }
 
-    /// A dial has led to a node.
+    /// Records that a dial reached the node `name`.
     pub(crate) fn on_link_up(&mut self, address: SocketAddr, name: &Arc<str>, now_ms: u64) {
         let target = self.target(address);
         target.name = Some(name.clone());
@@ -91,7 +92,7 @@ impl Dialer {
         target.failing_since_ms = None;
     }
 
-    /// A link that was dialled there is gone.
+    /// Records the loss of the link to `address` and backs off.
     pub(crate) fn on_link_down(&mut self, address: SocketAddr, now_ms: u64, random: u64) {
         if let Some(target) = self.targets.get_mut(&address)
             && let DialState::Linked(since_ms) = target.state
@@ -103,21 +104,24 @@ impl Dialer {
         }
     }
 
-    /// Whether gossip has wanted to reach an address of late.
+    /// Returns whether gossip has requested `address` recently.
     pub(crate) fn is_requested(&self, address: SocketAddr, now_ms: u64) -> bool {
         let target = self.targets.get(&address);
         target.is_some_and(|target| target.is_requested(now_ms))
     }
 
-    /// Forgets addresses that nobody needs; `is_peer` says whether a peer is to be reached there.
+    /// Removes addresses that are no longer needed. `is_peer` tests whether an address belongs to a
+    /// peer.
     pub(crate) fn prune(&mut self, now_ms: u64, is_peer: impl Fn(SocketAddr) -> bool) {
         self.targets.retain(|address, target| {
             target.is_requested(now_ms) || is_peer(*address) || target.is_busy()
         });
     }
 
-    /// Addresses to dial now. `is_linked` says whether there is a link to
-    /// a node of that name, `is_peer` whether a peer is to be reached there.
+    /// Returns the addresses to dial now, and marks them as being dialed.
+    ///
+    /// `is_linked` tests whether a node name has a link, and `is_peer` whether an address belongs
+    /// to a peer.
     pub(crate) fn start_due_dials(
         &mut self,
         now_ms: u64,
@@ -143,7 +147,7 @@ impl Dialer {
         due_addresses
     }
 
-    /// When next an address may be due.
+    /// Returns the time at which the earliest backoff ends.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         let due = self
             .targets
@@ -155,7 +159,7 @@ impl Dialer {
         due.min()
     }
 
-    /// Whether every address that gossip wants has been tried in vain for so long.
+    /// Returns whether every requested address has been failing for at least `for_ms`.
     pub(crate) fn all_failing_for(&self, now_ms: u64, for_ms: u64) -> bool {
         let mut requested = self.targets.values().filter(|it| it.is_requested(now_ms));
         requested.all(|target| {
@@ -165,7 +169,7 @@ impl Dialer {
         })
     }
 
-    /// Whether every address that is wanted has a link, or is this node's own.
+    /// Returns whether every requested address has a link or is this node's own.
     pub(crate) fn all_linked(&self, now_ms: u64) -> bool {
         let mut requested = self.targets.values().filter(|it| it.is_requested(now_ms));
         requested.all(|target| matches!(target.state, DialState::Linked(_) | DialState::OwnAddress))
@@ -186,7 +190,8 @@ impl DialTarget {
         matches!(self.state, DialState::Dialing(_) | DialState::Linked(_))
     }
 
-    /// The pause is between half and all of what it could be, so that nodes do not dial in step.
+    /// Schedules the next attempt. The backoff is jittered between 50% and 100%, so that nodes do
+    /// not dial in lockstep.
     fn back_off(&mut self, now_ms: u64, random: u64) {
         let max_delay_ms = (MIN_BACKOFF_MS << self.failures.min(10)).min(MAX_BACKOFF_MS);
         let delay_ms = max_delay_ms / 2 + random % (max_delay_ms / 2 + 1);

@@ -1,4 +1,4 @@
-//! Nodes for tests: each is at a port of its own.
+//! Test fixtures. Nodes share one IP address and differ by port.
 
 use std::net::SocketAddr;
 
@@ -30,7 +30,7 @@ pub(crate) fn hello(name: &str, generation: u64, port: u16) -> Hello {
     }
 }
 
-/// What gossip says of one that is alive.
+/// Returns the gossip record of a live node.
 pub(crate) fn live_member(
     name: &str,
     generation: u64,

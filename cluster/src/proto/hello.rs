@@ -1,57 +1,57 @@
-//! What two nodes say to each other first on a link, and why one may turn the other away.
+//! The hello that nodes exchange first on a link, and the reasons to reject one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The version of what nodes say to each other. Nodes of different versions do not link.
+/// Version of the protocol between nodes. Nodes with different versions do not link.
 pub const PROTOCOL_VERSION: u32 = 1;
 
-/// What stands for the version where nobody is to be linked with: whoever says so is turned away, and
-/// knows then that it has reached a node.
+/// Protocol version sent by probes. It is always rejected, and the rejection proves that a node was
+/// reached.
 pub(crate) const PROBE_VERSION: u32 = 0;
 
-/// Who is at the other end of a link. Each end says one before anything else.
+/// Identity of one end of a link, sent before anything else.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hello {
-    /// The cluster's name; that of another cluster is turned away.
+    /// The cluster's name. Nodes of other clusters are rejected.
     pub cluster: String,
-    /// The version of what it speaks: [`PROTOCOL`].
+    /// The sender's [`PROTOCOL_VERSION`].
     pub protocol: u32,
-    /// The node's name, the same over restarts.
+    /// The node's name, stable across restarts.
     pub name: Arc<str>,
-    /// Which start of the node this is; rises with each.
+    /// Number of this run of the node; increases with each restart.
     pub generation: u64,
-    /// Where it can be dialled, which is not where this link comes from.
+    /// The node's advertised address, which may differ from the link's source address.
     pub address: SocketAddr,
 }
 
-/// Why a node does not link with another.
+/// Reason why a node rejects a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
-    /// It is of another cluster.
+    /// The dialer belongs to another cluster.
     #[error("it belongs to another cluster")]
     WrongCluster,
-    /// It speaks another version.
+    /// The dialer uses another protocol version.
     #[error("it speaks version {theirs} of the cluster's protocol, not {ours}")]
     VersionMismatch {
-        /// The version of the node that refuses.
+        /// Version of the rejecting node.
         ours: u32,
-        /// The version of the node that is refused.
+        /// Version of the rejected node.
         theirs: u32,
     },
-    /// The node dialled itself, as happens when its own address is among the seeds.
+    /// The node dialed itself, as happens when its own address is among the seeds.
     #[error("it is this node itself")]
     SelfDial,
-    /// Another node has the name.
+    /// Another node already uses the name.
     #[error("its name is taken by the node at {address}")]
     NameTaken { address: SocketAddr },
-    /// A later start of the same node at the same address is known.
+    /// A later generation of the same node is known at the same address.
     #[error("generation {known} of it is known, which is later")]
     StaleGeneration { known: u64 },
 }
 
 impl Rejection {
-    /// Whether somebody must change a configuration before this can work.
+    /// Returns whether the rejection persists until a configuration is changed.
     pub(crate) fn is_conflict(self) -> bool {
         !matches!(self, Self::SelfDial | Self::StaleGeneration { .. })
     }

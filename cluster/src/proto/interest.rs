@@ -1,4 +1,4 @@
-//! Which node wants what is emitted to which room.
+//! Room interest: which node needs the events emitted to which rooms.
 
 pub(crate) mod feed;
 pub(crate) mod local;
@@ -6,41 +6,39 @@ pub(crate) mod view;
 
 use super::RoomKey;
 
-/// One change of the rooms that a node wants.
+/// One change to a node's set of rooms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InterestChange {
-    /// It wants a room.
+    /// The room was added.
     Join(RoomKey),
-    /// It does not any more.
+    /// The room was removed.
     Leave(RoomKey),
 }
 
-/// The rooms that a node wants, in two numbers, which it gossips: a check that does not depend on
-/// the stream of changes.
+/// Sequence number and digest of a node's set of rooms. It is gossiped as a consistency check that
+/// is independent of the stream of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct InterestSummary {
-    /// The number of the last change.
+    /// Sequence number of the last change.
     pub seq: u64,
-    /// A sum over the rooms after it.
+    /// Order-independent checksum of the rooms after that change.
     pub digest: u64,
 }
 
 impl InterestChange {
-    /// The room.
     pub(crate) fn room(self) -> RoomKey {
         match self {
             Self::Join(room) | Self::Leave(room) => room,
         }
     }
 
-    /// Whether the room is wanted from now on.
     pub(crate) fn is_join(self) -> bool {
         matches!(self, Self::Join(_))
     }
 }
 
 impl InterestSummary {
-    /// What it is one change later.
+    /// Returns the summary after one more change.
     pub(crate) fn applying(self, change: InterestChange) -> Self {
         let mix = change.room().digest_term();
         Self {

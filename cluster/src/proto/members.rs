@@ -1,4 +1,4 @@
-//! From gossip's view of everybody: who is a peer, and in which slot.
+//! Derives the set of peers, and a slot for each, from gossip's view of all nodes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,38 +6,39 @@ use std::sync::Arc;
 
 use super::InterestSummary;
 
-/// How many peers there can be: each is one bit of a word.
+/// Maximum number of peers: each is one bit of a `u64` mask.
 pub(crate) const MAX_PEERS: usize = 64;
 
-/// What a node is in; only forward.
+/// Lifecycle state of a node. It only moves forward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lifecycle {
-    /// It exchanges interest with the others, and takes no clients yet. So is one that has not said.
+    /// The node is exchanging interest with its peers and accepts no clients yet. Also assumed
+    /// until a node has gossiped its state.
     #[default]
     Joining,
-    /// It is of full use.
+    /// The node serves clients.
     Ready,
-    /// It takes no new clients, and will leave.
+    /// The node accepts no new clients and is about to leave.
     Draining,
 }
 
-/// What gossip says of one start of a node.
+/// Gossip's record of one generation of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GossipMember {
     pub name: Arc<str>,
-    /// Which start of it.
+    /// Number of this run of the node.
     pub generation: u64,
-    /// Where it can be dialled.
+    /// The node's advertised address.
     pub address: SocketAddr,
     pub lifecycle: Lifecycle,
-    /// Whether the failure detector takes it for alive.
+    /// Whether the failure detector considers the node alive.
     pub alive: bool,
-    /// Its rooms, once it has said.
+    /// Summary of the node's rooms, once it has published one.
     pub interest: Option<InterestSummary>,
 }
 
 impl Lifecycle {
-    /// As it is gossiped.
+    /// Returns the name used in gossip.
     pub fn name(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -46,7 +47,7 @@ impl Lifecycle {
         }
     }
 
-    /// Reads what [`Lifecycle::name`] gives.
+    /// Parses the output of [`Lifecycle::name`].
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         [Self::Joining, Self::Ready, Self::Draining]
             .into_iter()
@@ -54,71 +55,71 @@ impl Lifecycle {
     }
 }
 
-/// A node that is there, in its slot.
+/// A live node that holds a slot.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) name: Arc<str>,
     pub(crate) generation: u64,
     pub(crate) address: SocketAddr,
     pub(crate) lifecycle: Lifecycle,
-    /// What it gossips of its rooms.
+    /// The peer's gossiped interest summary.
     pub(crate) interest: Option<InterestSummary>,
-    /// Since when it is there.
+    /// Time at which the node became a peer.
     pub(crate) since_ms: u64,
-    /// Whether a link of ours has reached it since then.
+    /// Whether an outbound link has reached the peer since `since_ms`.
     pub(crate) was_linked: bool,
 }
 
-/// What changed in who is there.
+/// A change in membership.
 #[derive(Clone, Debug)]
 pub(crate) enum MemberEvent {
     /// A peer left its slot.
     Down(u8, Peer),
-    /// A peer has a slot.
+    /// A new peer took this slot.
     Up(u8),
-    /// A peer's lifecycle changed.
+    /// The lifecycle state of the peer in this slot changed.
     LifecycleChanged(u8),
 }
 
-/// All nodes that gossip knows, and those of them that are peers.
+/// All nodes known to gossip, and the subset that are peers.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     known: Vec<GossipMember>,
-    /// By name, the first start that is not known to be over: a link says so before gossip does.
+    /// Lowest generation of each node that may still be running. A hello reveals a restart before
+    /// gossip does.
     min_generation: BTreeMap<Arc<str>, u64>,
     peers: BTreeMap<u8, Peer>,
-    /// Who had which slot last: a node that comes back gets it again, if it is free.
+    /// Last holder of each slot. A returning node gets its slot back if it is free.
     last_holder: BTreeMap<u8, Arc<str>>,
 }
 
 impl Members {
-    /// The peers by slot.
+    /// Returns the peers in slot order.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (u8, &Peer)> {
         self.peers.iter().map(|(slot, peer)| (*slot, peer))
     }
 
-    /// The peer in a slot.
     pub(crate) fn peer(&self, slot: u8) -> Option<&Peer> {
         self.peers.get(&slot)
     }
 
-    /// The peer in a slot, to change it.
     pub(crate) fn peer_mut(&mut self, slot: u8) -> Option<&mut Peer> {
         self.peers.get_mut(&slot)
     }
 
-    /// The slot of one start of a peer.
+    /// Returns the slot of one generation of a peer.
     pub(crate) fn slot(&self, name: &str, generation: u64) -> Option<u8> {
         let is_match = |peer: &Peer| *peer.name == *name && peer.generation == generation;
         self.peers().find(|(_, peer)| is_match(peer)).map(|it| it.0)
     }
 
-    /// Everything that gossip knows.
+    /// Returns all nodes known to gossip.
     pub(crate) fn known(&self) -> &[GossipMember] {
         &self.known
     }
 
-    /// Starts of a node that gossip takes for alive, and that nothing else says are over.
+    /// Returns the generations of a node that gossip considers alive and that no restart has
+    /// superseded.
     pub(crate) fn alive<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a GossipMember> {
         let min_generation = self.min_generation.get(name).copied().unwrap_or_default();
         self.known
@@ -126,13 +127,13 @@ impl Members {
             .filter(move |it| it.alive && *it.name == *name && it.generation >= min_generation)
     }
 
-    /// A link says that a node has started again: its earlier starts are over.
+    /// Records that a node has restarted with `generation`, which ends its earlier generations.
     pub(crate) fn on_restart(&mut self, name: &Arc<str>, generation: u64) {
         let min_generation = self.min_generation.entry(name.clone()).or_default();
         *min_generation = generation.max(*min_generation);
     }
 
-    /// Gossip's whole view, which is to be followed by [`Members::settle`].
+    /// Replaces gossip's view. Must be followed by [`Members::reconcile`].
     pub(crate) fn set_gossip_view(&mut self, known: Vec<GossipMember>) {
         self.known = known;
         let known = &self.known;
@@ -143,7 +144,7 @@ impl Members {
         });
     }
 
-    /// Decides who is a peer.
+    /// Reconciles the peers with gossip's view, and returns the changes.
     pub(crate) fn reconcile(&mut self, own_name: &str, now_ms: u64) -> Vec<MemberEvent> {
         let mut events = Vec::new();
         let chosen = self.choose_incarnations(own_name);
@@ -180,8 +181,8 @@ impl Members {
         events
     }
 
-    /// Of each node the start that counts: the latest, but a node at another address does not
-    /// take the name of one that is alive.
+    /// Chooses the latest live generation of each node. A node at another address cannot take the
+    /// name of a live peer.
     fn choose_incarnations(&self, own_name: &str) -> BTreeMap<Arc<str>, GossipMember> {
         let mut chosen: BTreeMap<Arc<str>, GossipMember> = BTreeMap::new();
         for it in self.known.iter().filter(|it| *it.name != *own_name) {
@@ -216,7 +217,8 @@ impl Members {
         }
     }
 
-    /// The slot that the name had; else one that nobody had; else any that is free.
+    /// Returns a free slot, preferring the one that `name` held before, then one that was never
+    /// used.
     fn free_slot(&self, name: &str) -> Option<u8> {
         let free = || (0..MAX_PEERS as u8).filter(|slot| !self.peers.contains_key(slot));
         let had = |slot: &u8| {

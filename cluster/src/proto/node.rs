@@ -1,4 +1,4 @@
-//! One node of a cluster: everything that it decides, in one place.
+//! The top-level state machine of one cluster node.
 
 mod events;
 mod frames;
@@ -18,86 +18,86 @@ use super::rules::Rules;
 use super::{Action, Hello, InterestSummary, Lifecycle, PROTOCOL_VERSION, RoomKey, TtlAmount};
 use links::{Conflict, InboundState, OutboundState};
 
-/// How often at least the edge calls [`Node::tick`].
+/// Maximum interval at which the I/O layer calls [`Node::tick`].
 const MAX_TICK_INTERVAL_MS: u64 = 100;
-/// A pause between two ticks that shows that the process was stopped.
+/// Gap between two ticks that indicates that the process was suspended.
 const PROCESS_PAUSE_THRESHOLD_MS: u64 = 1000;
-/// How long nothing new must have appeared before a joining node is ready.
+/// Time without a new peer or link that a joining node waits before it becomes ready.
 const JOIN_QUIET_PERIOD_MS: u64 = 500;
-/// How long a joining node waits for a seed to answer before it goes on alone, if it may.
+/// Time that a joining node waits for a seed before it continues alone, if allowed to.
 const SEED_TIMEOUT_MS: u64 = 3000;
-/// How long a joining node waits for others that are joining and cannot be exchanged with.
+/// Time that a joining node waits for an interest exchange with another joining node.
 const JOINING_PEER_TIMEOUT_MS: u64 = 5000;
 
-/// Who a node is.
+/// Identity and settings of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeSettings {
-    /// Its name, the same over restarts.
+    /// The node's name, stable across restarts.
     pub name: Arc<str>,
     pub cluster: String,
-    /// Which start of the node this is; must be higher than at any start before.
+    /// Number of this run of the node; must be higher than that of every earlier run.
     pub generation: u64,
-    /// Where others can dial it.
+    /// The node's advertised address.
     pub address: SocketAddr,
-    /// How long a room that nobody is in any more stays announced.
+    /// Time for which a room stays announced after its last member left.
     pub linger_ms: u64,
-    /// Whether the configuration names seeds: if not, the node need not wait for any.
+    /// Whether seeds are configured. Without any, the node need not wait for peers.
     pub has_seeds: bool,
-    /// Whether it may become ready when no seed answers.
+    /// Whether the node may become ready when no seed responds.
     pub may_be_alone: bool,
 }
 
-/// Why a link cannot be read further: the edge closes it, and says [`Node::link_in_down`].
+/// An error on an inbound link. The I/O layer must close the link and call
+/// [`Node::on_inbound_down`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolError {
-    /// The link is not one that [`Node::hello_in`] let in, or another has taken its place.
+    /// The link was never accepted by [`Node::on_inbound_hello`], or has been replaced.
     #[error("the link is not known, or replaced by another")]
     UnknownLink,
-    /// The peer acknowledged a change that has not been made.
+    /// The peer acknowledged a sequence number that this node has not reached.
     #[error("the peer acknowledged change {seq}, the last is {last}")]
     InvalidAck { seq: u64, last: u64 },
 }
 
-/// One node of a cluster.
+/// State machine of one cluster node.
 #[derive(Debug)]
 pub(crate) struct Node {
     settings: NodeSettings,
     lifecycle: Lifecycle,
-    /// Since when the process has been running: a pause in which it was stopped does not count.
+    /// Time since which the process has run without being suspended.
     running_since_ms: u64,
-    /// The rooms that this node wants.
+    /// This node's rooms.
     interest: LocalInterest,
-    /// All joins up to this number were reported as known to every peer.
+    /// Highest join that was reported as acknowledged by every peer.
     acked_seq: u64,
-    /// Whether any peer must acknowledge a join.
+    /// Whether there is any peer whose acknowledgement a join must wait for.
     needs_acks: bool,
     members: Members,
     outbound: Vec<OutboundState>,
     inbound: Vec<InboundState>,
     dialer: Dialer,
     counters: Counters,
-    /// The slots of all peers.
+    /// Bit mask of all peer slots.
     peer_mask: u64,
-    /// The slots of those to which everything is forwarded.
+    /// Bit mask of the peers whose interest is not known exactly. They are sent everything.
     unsynced_mask: u64,
-    /// When last a peer appeared.
+    /// Time at which the latest peer or link appeared.
     peer_appeared_at_ms: u64,
-    /// The mark that was last given out to be gossiped.
+    /// The interest summary last published through gossip.
     published_summary: Option<InterestSummary>,
-    /// When that was.
     published_at_ms: u64,
-    /// When time last passed, after the start.
+    /// Time of the last tick.
     ticked_at_ms: Option<u64>,
-    /// Who turned this node away of late.
+    /// Recent rejections of this node by others.
     conflicts: Vec<Conflict>,
-    /// The last random number that was passed in, mixed on with each use.
+    /// The last random number passed in, remixed on each use.
     random: u64,
     rules: Rules,
     actions: Vec<Action>,
 }
 
 impl Node {
-    /// A node that has just started, and knows nobody.
+    /// Creates a joining node without peers.
     pub(crate) fn new(settings: NodeSettings, now_ms: u64) -> Self {
         Self {
             lifecycle: Lifecycle::Joining,
@@ -128,7 +128,7 @@ impl Node {
         }
     }
 
-    /// A node that meets every limit soon, and may break a rule.
+    /// Creates a node with tiny limits, and possibly a disabled rule, for tests.
     #[cfg(test)]
     pub(crate) fn with_rules(settings: NodeSettings, now_ms: u64, rules: Rules) -> Self {
         let mut node = Self::new(settings, now_ms);
@@ -138,7 +138,7 @@ impl Node {
         node
     }
 
-    /// What this node says first on each link.
+    /// Returns the hello that this node sends first on each link.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             cluster: self.settings.cluster.clone(),
@@ -149,20 +149,20 @@ impl Node {
         }
     }
 
-    /// Takes what is to be done. To be called after every other call that can change something.
+    /// Takes the pending actions. Must be called after every call that can change the state.
     #[must_use]
     pub(crate) fn actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
 
-    /// Whether there is anything to be done.
     pub(crate) fn has_actions(&self) -> bool {
         !self.actions.is_empty()
     }
 
-    /// This node wants a room: to be called when the room gets its first member here. Returns the
-    /// number of the change that announced it. Once that is not above [`Node::floor`], every peer
-    /// forwards what is emitted to the room.
+    /// Announces a room that got its first local member.
+    ///
+    /// Returns the sequence number of the announcement. Once [`Node::ack_watermark`] reaches it,
+    /// every peer forwards the room's events.
     pub(crate) fn join(&mut self, room: RoomKey, _now_ms: u64) -> u64 {
         let before = self.interest.summary().seq;
         let seq = self.interest.join(room);
@@ -172,33 +172,34 @@ impl Node {
         seq
     }
 
-    /// The room has lost its last member here. It stays announced for the linger.
+    /// Records that a room lost its last local member. It stays announced for the linger time.
     pub(crate) fn leave(&mut self, room: RoomKey, now_ms: u64) {
         self.interest.leave(room, now_ms);
     }
 
-    /// What this node counts of a key is this now: for how many milliseconds, and how much. It goes
-    /// to the others at the next exchange; what they count comes as [`Action::Others`]. Without
-    /// parts the count is withdrawn. A key of more than 1,024 bytes is not exchanged.
+    /// Sets this node's count for a key, as pairs of lifetime in milliseconds and amount. Empty
+    /// `parts` withdraw the count.
     ///
-    /// After a restart, what is still counted must be said again: it takes the place of what was
-    /// said before.
+    /// The count is sent at the next exchange, and the other nodes' counts arrive as
+    /// [`Action::RemoteCounts`]. Keys longer than 1,024 bytes are not exchanged. After a restart,
+    /// live counts must be set again; they replace the earlier ones.
     pub(crate) fn set_count(&mut self, key: Bytes, parts: &[TtlAmount], now_ms: u64) {
         self.counters.set_count(key, parts, now_ms);
     }
 
-    /// How many rooms are announced.
+    /// Returns the number of announced rooms.
     pub(crate) fn room_count(&self) -> usize {
         self.interest.len()
     }
 
-    /// The number of the last change of this node's rooms.
+    /// Returns the sequence number of the last change to this node's rooms.
     pub(crate) fn seq(&self) -> u64 {
         self.interest.summary().seq
     }
 
-    /// Up to which change every peer that matters has acknowledged; `u64::MAX` if there is none.
-    /// A join that it covers once is covered for good.
+    /// Returns the sequence number up to which all relevant peers have acknowledged this node's
+    /// rooms, or `u64::MAX_HELLO_BYTES` if there are none. A join that the watermark has covered
+    /// stays covered.
     pub(crate) fn ack_watermark(&self) -> u64 {
         if self.needs_acks {
             self.acked_seq
@@ -207,7 +208,7 @@ impl Node {
         }
     }
 
-    /// The slots of the peers that want what is emitted to any of these rooms, as bits.
+    /// Returns a bit mask of the peers that need events emitted to any of `rooms`.
     pub(crate) fn route(&self, rooms: &[RoomKey]) -> u64 {
         self.inbound
             .iter()

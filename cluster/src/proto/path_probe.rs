@@ -4,7 +4,8 @@
 //! Version Negotiation packet that echoes its connection ids (section 17.2.1), and keeps no state.
 //! So nodes of every version reply, and the port serves nothing but QUIC.
 
-/// Size of a probe: the least that every path must carry, and that servers reply to (section 14).
+/// Size of a probe: the minimum that every path must carry, and that servers reply to (RFC 9000,
+/// section 14).
 pub(crate) const PROBE_LEN: usize = 1200;
 /// Bit of the first byte that marks a long header.
 const LONG_HEADER: u8 = 0x80;

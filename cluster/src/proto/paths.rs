@@ -1,11 +1,12 @@
-//! Path selection: whether packets for a peer go directly or through a third node.
+//! Path selection: failover from the direct path to a relay through a third node, and back.
 //!
 //! Time passes in rounds, one for each call of [`Paths::tick`]. A path is probed only when there is
-//! reason to doubt it. It is relayed when the peer replies through a third node, repeatedly, and
-//! not directly. A peer that is dead, stopped or busy replies on neither path or on both, so it is
+//! reason to doubt it. It is relayed when the peer repeatedly replies through a third node but not
+//! directly. A peer that is dead, stopped or busy replies on neither path or on both, so it is
 //! never relayed. Nodes of versions that cannot relay do not reply, so they are never chosen.
 //!
-//! **Invariant:** a relay is reached directly. So packets take two hops at most, and cannot loop.
+//! **Invariant:** a relay is always reached directly, so packets take at most two hops and cannot
+//! loop.
 
 use std::{collections::BTreeMap, mem, net::SocketAddr, sync::Arc};
 
@@ -13,11 +14,11 @@ use super::LinkId;
 
 /// Rounds with a reply through a relay, and none directly, after which a path is relayed.
 const ROUNDS_TO_RELAY: u32 = 2;
-/// Successive rounds with a direct reply after which a working relay is left.
+/// Consecutive rounds with a direct reply after which traffic returns from a working relay.
 const ROUNDS_TO_HEAL: u32 = 6;
-/// Successive silent rounds after which a relay is replaced by any path that works.
+/// Consecutive silent rounds after which traffic fails over from a relay to any path that works.
 const ROUNDS_TO_FAIL_OVER: u32 = 2;
-/// Successive silent rounds after which a relay is given up without a replacement.
+/// Consecutive silent rounds after which a relay is abandoned without a replacement.
 const ROUNDS_TO_GIVE_UP: u32 = 6;
 
 /// A live peer at the start of a round.
@@ -41,7 +42,7 @@ pub(crate) struct LinkSample {
     pub(crate) acks: u64,
 }
 
-/// A step to carry out for one peer.
+/// An action to execute for one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PathAction {
     /// Send a probe to this address.
@@ -71,14 +72,14 @@ struct Path {
     state: State,
 }
 
-/// Signs of a peer during one round.
+/// Replies and packets received from a peer during one round.
 #[derive(Debug, Default)]
 struct RoundSignals {
     has_direct_reply: bool,
-    /// Nodes through which it replied, the fastest first.
+    /// Nodes through which the peer replied, the fastest first.
     replies_via: Vec<Arc<str>>,
-    /// Whether its packets came through a relay. Acknowledgements then say nothing of the direct
-    /// path.
+    /// Whether the peer's packets came through a relay. Acknowledgements then prove nothing about
+    /// the direct path.
     has_relayed_packets: bool,
 }
 
@@ -101,7 +102,7 @@ struct Relayed {
     direct_rounds: u32,
 }
 
-/// All that is known of one path at the end of a round.
+/// Observations of one path at the end of a round.
 struct Round<'a> {
     received: RoundSignals,
     /// Whether the link made progress.
@@ -160,12 +161,12 @@ impl Paths {
         Some(path.address)
     }
 
-    /// Whether relayed packets of a peer would be accepted.
+    /// Returns whether relayed packets of a peer would be accepted.
     pub(crate) fn contains(&self, peer: &str) -> bool {
         self.0.contains_key(peer)
     }
 
-    /// Whether the direct path to a peer is out of use.
+    /// Returns whether traffic to a peer goes through a relay.
     pub(crate) fn is_relayed(&self, peer: &str) -> bool {
         self.0.get(peer).is_some_and(Path::is_relayed)
     }
@@ -277,7 +278,7 @@ impl Relayed {
         }
     }
 
-    /// Whether the relay works and will stay, so that no other need be probed.
+    /// Returns whether the relay works and is not draining, so that no other need be probed.
     fn is_stable(&self, round: &Round<'_>) -> bool {
         self.silent_rounds == 0 && round.relay(&self.via).is_some_and(|it| !it.is_draining)
     }

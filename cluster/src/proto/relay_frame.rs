@@ -27,7 +27,7 @@ pub(crate) struct RelayFrame<'a> {
     pub(crate) body: RelayBody<'a>,
 }
 
-/// The half of its way that a frame is on.
+/// The leg of the route that a frame is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hop {
     ToRelay,
@@ -48,7 +48,7 @@ pub(crate) enum RelayBody<'a> {
 }
 
 impl<'a> RelayFrame<'a> {
-    /// Returns the frame's bytes, behind their length as streams need it.
+    /// Encodes the frame with its length prefix.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (kind, body_len) = match self.body {
             RelayBody::Packets { bytes, .. } => (PACKETS, 2 + bytes.len()),

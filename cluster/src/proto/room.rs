@@ -1,4 +1,4 @@
-//! A room's name as nodes tell it to each other: a number of 64 bits.
+//! Room keys: the 64-bit hashes that identify rooms between nodes.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, Hasher};
@@ -7,34 +7,34 @@ use crate::hash::{mix64, stable_hash};
 
 /// The stable hash of a room's name.
 ///
-/// Two rooms with one key cost a wasted forward and nothing else: a node counts joins by key, so
-/// that one of the two leaving does not remove the other.
+/// A collision only costs a wasted forward: a node counts joins per key, so leaving one of two
+/// colliding rooms does not remove the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RoomKey(pub u64);
 
-/// Rooms; the keys are hashes already, so little is done to them.
+/// A set of room keys, with a cheap hasher because the keys are hashes already.
 pub(crate) type RoomSet = HashSet<RoomKey, RoomHasher>;
-/// Something by room.
+/// A map keyed by room.
 pub(crate) type RoomMap<V> = HashMap<RoomKey, V, RoomHasher>;
 
 impl RoomKey {
-    /// The key of a name, which is opaque bytes.
+    /// Hashes a room name, which is opaque bytes.
     ///
-    /// FNV-1a (64 bits), then the finalizer of SplitMix64. Nodes of different builds must agree on
-    /// it: it may never change.
+    /// The hash is 64-bit FNV-1a followed by the SplitMix64 finalizer. It must never change, as
+    /// nodes of different builds have to agree on it.
     pub fn from_name(name: &[u8]) -> Self {
         Self(stable_hash(name))
     }
 
-    /// What a room adds to a digest. Not the key itself, so that a digest says nothing about the
-    /// table that a key falls into.
+    /// Returns the room's contribution to an interest digest. It differs from the key, so that a
+    /// digest reveals nothing about hash table buckets.
     pub(crate) fn digest_term(self) -> u64 {
         mix64(self.0 ^ 0x9e37_79b9_7f4a_7c15)
     }
 }
 
-/// Where a key stands in a table: one multiplication with a number that nobody else knows. Clients
-/// may name rooms, and whoever can compute keys could aim at one place.
+/// Hasher for room keys: one multiplication by a per-process secret. Clients can choose room names,
+/// so without the secret they could force bucket collisions.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoomHasher {
     secret: u64,
@@ -50,7 +50,7 @@ impl Default for RoomHasher {
     }
 }
 
-/// Decides nothing but places in tables. Simulations are the same each time.
+/// Returns a fixed secret, so that simulations are deterministic. It affects only bucket placement.
 #[cfg(test)]
 fn secret() -> u64 {
     0x9e37_79b9_7f4a_7c15
@@ -90,7 +90,7 @@ impl Hasher for RoomHasher {
 mod tests {
     use super::*;
 
-    /// Computed by hand from the definitions, with Python's integers.
+    /// The expected values were computed independently from the definitions, in Python.
     #[test]
     fn room_keys_are_stable() {
         assert_eq!(RoomKey::from_name(b""), RoomKey(0xf52a_15e9_a9b5_e89b));

@@ -1,41 +1,42 @@
-//! Rules that the simulation leaves out, to show that it notices.
+//! Protocol rules that mutation tests disable one at a time, to prove that the simulation detects
+//! each violation.
 
-/// A rule without which something is lost.
+/// A protocol rule that correctness depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// A peer whose inbound link is lost is sent everything.
     InvalidateOnLinkLoss,
-    /// A view that missed something is open, and asks for a snapshot.
+    /// A view that missed a change becomes unsynced and requests a snapshot.
     InvalidateOnGap,
-    /// A peer that must send again is asked to.
+    /// An unsynced view sends a `Resync` request.
     RequestResync,
-    /// Gossip's digest is compared.
+    /// The view's digest is compared with the gossiped one.
     CompareDigest,
-    /// A room that comes back while it lingers is not announced as gone.
+    /// Rejoining a lingering room cancels its leave.
     CancelLinger,
-    /// What is acknowledged has been applied, and not only been heard of.
+    /// A change is acknowledged only after it was applied, not when gossip reports it.
     AckAfterApply,
-    /// A snapshot takes effect as a whole.
+    /// A snapshot takes effect atomically.
     AtomicSnapshot,
-    /// A view belongs to one start of a peer.
+    /// A view belongs to one generation of a peer.
     ViewPerGeneration,
-    /// A joining peer with a link holds the floor.
+    /// The ack watermark waits for joining peers that have a link.
     WaitForJoiningPeers,
-    /// A stuck stream is noticed.
+    /// A stalled stream invalidates the view.
     DetectStall,
     /// Counts are reported again when their owner changes.
     ReportToNewOwner,
     /// Counts are reported and answered again on a new link.
     ReportOnLink,
-    /// A withdrawn count is remembered as long as it may be elsewhere.
+    /// A withdrawn count is remembered for as long as another node may hold it.
     RememberWithdrawn,
 }
 
-/// Which rule a simulation leaves out, to show that it notices. Programs leave out none.
+/// The enabled rules: all of them, or all but one in a mutation test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RuleSet<R>(Option<R>);
 
-/// The rules of nodes.
+/// The enabled rules of a cluster node.
 pub(crate) type Rules = RuleSet<Rule>;
 
 impl<R> Default for RuleSet<R> {
@@ -45,12 +46,12 @@ impl<R> Default for RuleSet<R> {
 }
 
 impl<R: PartialEq + Copy> RuleSet<R> {
-    /// All rules but one.
+    /// Returns the set of all rules except `rule`.
     pub fn without(rule: R) -> Self {
         Self(Some(rule))
     }
 
-    /// Whether a rule is kept.
+    /// Returns whether `rule` is enabled.
     pub fn is_enabled(self, rule: R) -> bool {
         self.0 != Some(rule)
     }

@@ -1,51 +1,50 @@
-//! Frames of the control lane as bytes: one byte for the kind, then numbers in big-endian order and
-//! fields after their length.
+//! Encoding of control frames: one byte for the kind, then big-endian integers and length-prefixed
+//! fields.
 //!
-//! A kind that this version does not know is a frame to skip, not an error: so a later version can
-//! say more. What a known kind says must be just that, to the last byte.
+//! Frames of an unknown kind are skipped, so that later versions can add kinds. Frames of a known
+//! kind must match their format exactly, without trailing bytes.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::counters::{MAX_KEY_BYTES, MAX_PARTS};
 use super::{InterestChange, RoomKey, TtlAmount};
 
-/// The most rooms in one snapshot frame.
+/// Maximum rooms in one snapshot frame.
 pub(crate) const MAX_ROOMS_PER_FRAME: usize = 4096;
-/// The most changes in one delta frame.
+/// Maximum changes in one delta frame.
 pub(crate) const MAX_CHANGES_PER_FRAME: usize = 4096;
-/// The most keys in one report or answer.
+/// Maximum keys in one counter report or answer.
 pub(crate) const MAX_ENTRIES_PER_FRAME: usize = 512;
 
-/// What a node tells a peer on the control lane of its outbound link.
+/// A frame on the control stream of an outbound link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ControlFrame {
-    /// A part of all rooms that the sender wants.
+    /// One part of a snapshot of the sender's rooms.
     Snapshot {
-        /// As of which change.
+        /// Sequence number of the last change included.
         seq: u64,
-        /// How many rooms all parts have together.
+        /// Number of rooms in all parts together.
         total: u32,
-        /// Whether this is the first part; what came of an earlier snapshot is void.
+        /// Whether this is the first part. It discards any incomplete earlier snapshot.
         first: bool,
-        /// Whether this is the last part: now it takes effect.
+        /// Whether this is the last part, with which the snapshot takes effect.
         last: bool,
         rooms: Vec<RoomKey>,
     },
-    /// What has changed since.
+    /// Changes to the sender's rooms.
     Delta {
-        /// The number of the change before the first of these.
+        /// Sequence number that precedes the first of these changes.
         from: u64,
-        /// The changes, each with the next number.
+        /// The changes, with consecutive sequence numbers.
         changes: Vec<InterestChange>,
     },
-    /// The sender has applied the receiver's interest up to a change.
+    /// Acknowledges that the sender has applied the receiver's interest up to `seq`.
     Ack {
-        /// Which start of the receiver is meant.
+        /// Generation of the receiver that the acknowledgement refers to.
         generation: u64,
-        /// Up to which change.
         seq: u64,
     },
-    /// The sender has lost track: the receiver is to send a snapshot.
+    /// Requests a new snapshot, because the sender's view is unsynced.
     Resync,
     /// The sender's own counts of keys that the receiver owns.
     CounterReport { entries: Vec<ReportEntry> },
@@ -55,21 +54,21 @@ pub(crate) enum ControlFrame {
     },
 }
 
-/// What one node counts of a key.
+/// One node's count for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReportEntry {
     pub key: Bytes,
-    /// Whether the reporter does not know what the others have and must be told.
+    /// Whether the reporter requests the other nodes' counts.
     pub needs_answer: bool,
-    /// All that it counts, in place of what it reported before.
+    /// The complete count, which replaces any earlier report.
     pub parts: Vec<TtlAmount>,
 }
 
-/// Bytes that are not a frame. The link they came on cannot be read further.
+/// A control frame that cannot be decoded. Its link must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a control frame of kind {kind} is damaged")]
 pub(crate) struct MalformedFrame {
-    /// The kind that it claims to be; 0 if there is none.
+    /// The frame's kind byte, or 0 if the frame is empty.
     pub kind: u8,
 }
 
@@ -84,7 +83,7 @@ const FLAG_FIRST: u8 = 1;
 const FLAG_LAST: u8 = 2;
 
 impl ControlFrame {
-    /// The bytes to send.
+    /// Encodes the frame, without a length prefix.
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.size_hint());
         match self {
@@ -134,8 +133,8 @@ impl ControlFrame {
         bytes.freeze()
     }
 
-    /// Reads what a peer sent; none if only a later version knows its kind. Keys of counts share
-    /// its memory.
+    /// Decodes a frame. Returns `None` for a kind of a later version. Counter keys in the result
+    /// share the memory of `bytes`.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Option<Self>, MalformedFrame> {
         let kind = bytes.try_get_u8().map_err(|_| MalformedFrame { kind: 0 })?;
         let frame = match kind {
@@ -187,7 +186,7 @@ fn decode_snapshot(bytes: &mut Bytes) -> Option<ControlFrame> {
 fn decode_delta(bytes: &mut Bytes) -> Option<ControlFrame> {
     let from = bytes.try_get_u64().ok()?;
     let count = item_count(bytes.len(), 9, MAX_CHANGES_PER_FRAME)?;
-    // The last change's number must be one, too.
+    // The last change's sequence number must not overflow.
     from.checked_add(count as u64)?;
     let changes = (0..count).map(|_| match (bytes.get_u8(), bytes.get_u64()) {
         (0, room) => Some(InterestChange::Leave(RoomKey(room))),
@@ -205,14 +204,14 @@ fn decode_ack(bytes: &mut Bytes) -> Option<ControlFrame> {
     })
 }
 
-/// How many items of one size there are, if that is a whole and an allowed number.
+/// Returns the number of fixed-size items in `bytes`, if it is integral and at most `max_items`.
 fn item_count(bytes: usize, item_size: usize, max_items: usize) -> Option<usize> {
     let count = bytes / item_size;
     (bytes.is_multiple_of(item_size) && count <= max_items).then_some(count)
 }
 
-/// Reads entries to the end. Each takes at least three bytes, so what is allocated stays in
-/// proportion to what was sent.
+/// Decodes entries until the input ends. Each takes at least three bytes, so allocation stays
+/// proportional to the input.
 fn entries<T>(bytes: &mut Bytes, entry: fn(&mut Bytes) -> Option<T>) -> Option<Vec<T>> {
     let mut entries = Vec::new();
     while !bytes.is_empty() {

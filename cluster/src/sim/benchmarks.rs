@@ -1,5 +1,5 @@
-//! What the decisions cost. Run with
-//! `cargo test --release -p tidings-cluster sim::speed -- --ignored --nocapture`.
+//! Microbenchmarks of the state machine. Run with
+//! `cargo test --release -p tidings-cluster sim::benchmarks -- --ignored --nocapture`.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -7,13 +7,13 @@ use std::time::Instant;
 use crate::proto::fixtures::{hello, live_member, settings};
 use crate::proto::{ControlFrame, Lifecycle, LinkId, Node, RoomKey};
 
-/// A name as rooms have them; every peer has its own, and one in ten is shared.
+/// Returns the key of a realistic room name. Each peer has its own rooms, and one in ten is shared.
 fn room(peer: u64, number: u64) -> RoomKey {
     let peer = if number.is_multiple_of(10) { 0 } else { peer };
     RoomKey::from_name(format!("/\0room:{peer}:{number}").as_bytes())
 }
 
-/// A node that is linked with some peers, of which each wants so many rooms.
+/// Returns a node linked with `peers` peers that have `rooms` rooms each.
 fn linked_node(peers: u64, rooms: u64) -> Node {
     let mut node = Node::new(settings("me", 0, true), 0);
     let name = |peer: u64| format!("peer{peer}");
@@ -64,7 +64,7 @@ fn print_time_per_call(label: &str, calls: u64, since: Instant) {
 fn bench_route() {
     for peers in [2, 9] {
         let node = linked_node(peers, 100_000);
-        // Rooms of one peer, of all, and of none, in an order that no cache foresees.
+        // Rooms of one peer, of all, and of none, in a cache-unfriendly order.
         let lookups: Vec<RoomKey> = (0..200_000_u64)
             .map(|number| {
                 room(

@@ -1,12 +1,12 @@
-//! Rules left out one by one: each must be missed.
+//! Mutation tests: disabling any single protocol rule must make the simulation fail.
 
 use super::run;
 use crate::proto::{Rule, Rules};
 
-/// So many worlds may go well without a rule.
+/// Number of seeds within which a disabled rule must cause a failure.
 const MAX_SEEDS: u64 = 3000;
 
-/// How many worlds it takes to miss a rule, and how it is missed.
+/// Returns the first seed that fails without `rule`, and the failure.
 fn missed(rule: Rule) -> Option<(u64, String)> {
     let failed = |seed| Some((seed, run(seed, Rules::without(rule)).err()?));
     (1..=MAX_SEEDS).find_map(failed)

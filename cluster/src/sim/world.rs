@@ -1,4 +1,4 @@
-//! Hosts, the ways between them, and what happens when.
+//! The simulated world: hosts, the network between them, and the event queue.
 
 mod check;
 mod convergence;
@@ -17,18 +17,19 @@ use host::Host;
 use link::SimLink;
 pub(super) use stats::Seen;
 
-/// How long things go wrong.
+/// Duration of the fault injection phase.
 const FAULT_PHASE_MS: u64 = 12_000;
-/// How long it may take at most until all is well again.
+/// Time within which the cluster must converge after the faults stop.
 const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 
-/// What a world does that no edge should.
+/// Frame-level faults that a world injects, which the real transport never has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultMode {
     Reliable,
     /// Frames are lost on links that stay up.
     Dropping,
-    /// Rooms in frames are changed: no promise holds, but after quiet all must be well.
+    /// Room keys in frames are corrupted. The invariants may break, but the cluster must converge
+    /// afterwards.
     Corrupting,
 }
 
@@ -41,33 +42,30 @@ impl FaultMode {
     ];
 }
 
-/// Something that is going to happen. Processes are named by host and boot: what was meant for one
-/// that is gone is void.
+/// A scheduled event. Processes are identified by host and boot number; events for a process that
+/// is gone are ignored.
 #[derive(Clone, Debug)]
 enum Event {
     Tick(usize, u64),
-    /// A process looks at its gossip and sends some.
+    /// A process runs a gossip round.
     Gossip(usize, u64),
-    /// Gossip arrives.
     GossipArrived(usize, u64, gossip::GossipMessage),
-    /// A dial reaches its goal, or does not.
+    /// A dial arrives at its target.
     DialArrived(LinkId),
-    /// The dialler hears what came of it.
+    /// The dialer learns the result of its dial.
     DialCompleted(LinkId, link::DialResult),
-    /// A link can write.
     LinkWritable(LinkId),
-    /// The next frame of a link arrives.
     FrameArrived(LinkId),
-    /// The link is looked at: whether its ends still hear each other.
+    /// Periodic check of a link's idle timeout.
     LinkCheck(LinkId),
-    /// An end notices that the link is lost.
+    /// One end notices that the link is lost.
     OutboundLost(LinkId),
     InboundLost(LinkId),
-    /// A way is free again.
+    /// A cut route is restored.
     Heal(usize, usize),
     Resume(usize, u64),
     Start(usize),
-    /// Somebody does something.
+    /// A client operation or an injected fault.
     RandomOperation,
 }
 
@@ -79,15 +77,15 @@ pub(super) struct World {
     events: BTreeMap<(u64, u64), Event>,
     hosts: Vec<Host>,
     links: BTreeMap<LinkId, SimLink>,
-    /// Ways on which nothing passes now, from and to.
+    /// Routes that are currently cut, as pairs of source and destination host.
     partitions: BTreeSet<(usize, usize)>,
-    /// Makes numbers of events, links and boots.
+    /// Source of unique ids for events, links and boots.
     next_id: u64,
-    /// The longest time that a message usually takes.
+    /// Usual maximum network delay.
     delay_ms: u64,
-    /// How long nothing must be heard of a node until it is taken for dead.
+    /// Time without a heartbeat after which a node is considered dead.
     failure_timeout_ms: u64,
-    /// How many of a hundred strokes of bad luck happen.
+    /// Percentage of the randomly drawn faults that are injected.
     fault_percent: u64,
     faults_stopped: bool,
     pub(super) stats: Seen,
@@ -118,7 +116,7 @@ impl World {
             rng,
         };
         for host in 0..hosts {
-            // Some at once, some later.
+            // Some hosts start immediately, others later.
             let delay_ms = world.rng.below(4) * world.rng.below(1500);
             world.schedule(delay_ms, Event::Start(host));
         }
@@ -126,7 +124,7 @@ impl World {
         world
     }
 
-    /// A storm, then quiet.
+    /// Runs the fault phase, then checks that the cluster converges.
     pub(super) fn run(&mut self) -> CheckResult {
         let faults_end_ms = self.now_ms + FAULT_PHASE_MS;
         self.run_until(faults_end_ms)?;
@@ -142,7 +140,7 @@ impl World {
             .stats
             .quiet_ms
             .max(CONVERGENCE_TIMEOUT_MS - (deadline_ms - self.now_ms));
-        // It must stay so.
+        // The cluster must stay converged.
         self.run_until(self.now_ms + 1500)?;
         self.check_converged()
             .map_err(|why| format!("well, and then not: {why}"))
@@ -199,7 +197,7 @@ impl World {
         }
     }
 
-    /// The host at which an event is taken note of.
+    /// Returns the host whose process handles `event`.
     fn affected_host(&self, event: &Event) -> Option<usize> {
         match event {
             Event::Tick(host, ..)
@@ -218,7 +216,7 @@ impl World {
         }
     }
 
-    /// How long a message takes this time.
+    /// Draws the network delay of one message.
     fn random_delay(&mut self) -> u64 {
         let usual = self.rng.below(self.delay_ms + 1);
         if self.rng.percent(2) && !self.faults_stopped {
@@ -228,7 +226,7 @@ impl World {
         }
     }
 
-    /// Whether something gets from one host to another now.
+    /// Returns whether packets currently get from one host to another.
     fn can_reach(&self, from: usize, to: usize) -> bool {
         !self.partitions.contains(&(from, to))
     }

@@ -1,4 +1,4 @@
-//! `Cookie` headers taken apart and `Set-Cookie` put together (RFC 6265). Pure.
+//! Parsing of `Cookie` headers and formatting of `Set-Cookie` (RFC 6265). Pure.
 
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
@@ -6,8 +6,10 @@ use std::time::Duration;
 use hyper::HeaderMap;
 use hyper::header::COOKIE;
 
-/// All that a request says in `Cookie` headers. Scripts set cookies with any letters, and of such a
-/// one only its own value may suffer.
+/// Joins all `Cookie` headers of a request into one string.
+///
+/// Scripts can set cookies with arbitrary bytes, so decoding is lossy: invalid UTF-8 affects only
+/// the value that contains it.
 pub fn header(headers: &HeaderMap) -> Option<String> {
     let lines = headers.get_all(COOKIE).iter();
     let lines: Vec<_> = lines
@@ -16,13 +18,13 @@ pub fn header(headers: &HeaderMap) -> Option<String> {
     (!lines.is_empty()).then(|| lines.join("; "))
 }
 
-/// The values of every cookie called `name` in a `Cookie` header, in order, as sent but without the
-/// quotes. There can be several: a browser sends one for each path and domain that has one.
+/// Returns the values of all cookies called `name` in a `Cookie` header, in order and without
+/// quotes. There can be several: a browser sends one for each matching path and domain.
 pub fn values<'a>(header: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
     pairs(header).filter_map(move |(key, value)| (key == name).then_some(value))
 }
 
-/// Every cookie of a `Cookie` header; what is not `name=value` is left out.
+/// Returns the name and value of each cookie in a `Cookie` header, skipping malformed entries.
 pub fn pairs(header: &str) -> impl Iterator<Item = (&str, &str)> {
     header.split(';').filter_map(|pair| {
         let (name, value) = pair.split_once('=')?;
@@ -30,32 +32,32 @@ pub fn pairs(header: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// When other sites' pages have a browser send a cookie.
+/// The `SameSite` attribute, which controls whether cross-site requests carry the cookie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SameSite {
-    /// When they lead to ours by a link; not from forms and frames.
+    /// Sent when following a link from another site, but not from its forms or frames.
     Lax,
-    /// Never.
+    /// Never sent with cross-site requests.
     Strict,
 }
 
-/// A cookie to be set, shown as the value of a `Set-Cookie` header. Scripts do not see it.
+/// An `HttpOnly` cookie. Its `Display` output is the value of a `Set-Cookie` header.
 #[derive(Clone, Copy, Debug)]
 pub struct SetCookie<'a> {
-    /// A legal cookie name: [`is_name`].
+    /// Cookie name. Must satisfy [`is_valid_name`].
     pub name: &'a str,
-    /// The value, encoded as a cookie needs it.
+    /// Cookie value, already encoded.
     pub value: &'a str,
-    /// How long the browser keeps it; nothing left means that it drops the cookie.
+    /// Lifetime of the cookie. Zero makes the browser delete it.
     pub max_age: Duration,
-    /// The listener speaks TLS, so the cookie need never travel in the clear.
+    /// Whether to add the `Secure` attribute. Set when the client uses TLS.
     pub secure: bool,
-    /// What other sites can have it sent for.
+    /// Policy for cross-site requests.
     pub same_site: SameSite,
 }
 
 impl<'a> SetCookie<'a> {
-    /// Has the browser forget the cookie.
+    /// Creates a cookie that makes the browser delete the cookie called `name`.
     pub fn removal(name: &'a str, secure: bool) -> Self {
         Self {
             name,
@@ -89,7 +91,7 @@ impl Display for SetCookie<'_> {
     }
 }
 
-/// Whether this can be the name of a cookie: an HTTP token.
+/// Returns whether `name` is a valid cookie name, that is, an HTTP token.
 pub fn is_valid_name(name: &str) -> bool {
     let legal = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     !name.is_empty() && name.bytes().all(legal)

@@ -1,6 +1,7 @@
-//! Connections to others. A host with several addresses is reached although some are dead ("Happy
-//! Eyeballs", RFC 8305): the next is tried while those before have not answered, so that a dead one
-//! costs a moment, and a slow one is not given up for it.
+//! Outgoing TCP connections using Happy Eyeballs (RFC 8305).
+//!
+//! If a host has several addresses, the next one is tried while earlier attempts are still pending.
+//! A dead address only adds a short delay, and a slow one is not abandoned.
 
 use std::{
     future::Future,
@@ -20,28 +21,29 @@ use tokio::{
 };
 use tower_service::Service;
 
-/// From one attempt to the next (RFC 8305, section 5).
+/// Delay between connection attempts (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to the address of a host that answers first. It may take as long as the system lets it.
+/// Connects to whichever address of `host` accepts first. Only the operating system's timeouts
+/// apply.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    // Addresses of IPv6 stand in brackets in a URL.
+    // URLs put IPv6 addresses in brackets.
     let host = host.trim_matches(['[', ']']);
     let stream = connect_first(interleave_families(lookup_host((host, port)).await?)).await?;
-    // What is written is a whole request, and shall not wait for more.
+    // Callers write complete requests, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// Connects a client of HTTP; TLS comes on top of it.
+/// TCP connector for hyper's HTTP client. TLS is layered on top of it.
 #[derive(Clone, Copy, Debug)]
 pub struct Dialer {
-    /// How long looking up the name and all attempts may take together.
+    /// Total time allowed for DNS resolution and all connection attempts.
     connect_timeout: Duration,
 }
 
 impl Dialer {
-    /// One that gives up after so long.
+    /// Creates a connector that gives up after `connect_timeout`.
     pub fn new(connect_timeout: Duration) -> Self {
         Self { connect_timeout }
     }
@@ -72,7 +74,8 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// Addresses in the order that the system prefers, IPv4 and IPv6 in turns (RFC 8305, section 4).
+/// Alternates IPv4 and IPv6 addresses, starting with the family that the resolver prefers (RFC
+/// 8305, section 4).
 fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut addresses = addresses.peekable();
     let is_ipv6 = addresses.peek().is_some_and(SocketAddr::is_ipv6);
@@ -85,7 +88,7 @@ fn interleave_families(addresses: impl Iterator<Item = SocketAddr>) -> Vec<Socke
     interleaved
 }
 
-/// The first that answers; else what is wrong with the one that failed first.
+/// Returns the first connection that succeeds, or the earliest error if all attempts fail.
 async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut remaining = addresses.into_iter();
     let mut attempts = JoinSet::new();
@@ -101,7 +104,7 @@ async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
         let joined = if remaining.len() == 0 {
             attempts.join_next().await
         } else {
-            // Both are cancel-safe.
+            // Both branches are cancel-safe.
             tokio::select! {
                 joined = attempts.join_next() => joined,
                 () = sleep(ATTEMPT_DELAY) => continue,
@@ -131,7 +134,8 @@ mod tests {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    /// An address that drops what comes, as its queue is full; with what keeps it so.
+    /// Returns an address that never accepts because its backlog is full, and a guard that keeps it
+    /// full.
     async fn unresponsive_address() -> (SocketAddr, impl Sized) {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

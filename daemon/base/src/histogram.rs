@@ -1,11 +1,11 @@
-//! How long something takes, counted by duration: what Prometheus calls a histogram.
+//! Lock-free latency histograms in the Prometheus style.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
-/// The upper bounds of the buckets. What takes longer than the last is in one more.
+/// Inclusive upper bounds of the buckets. Longer durations go into an extra overflow bucket.
 pub const BUCKET_BOUNDS: [Duration; 13] = [
     Duration::from_micros(500),
     Duration::from_millis(1),
@@ -22,37 +22,37 @@ pub const BUCKET_BOUNDS: [Duration; 13] = [
     Duration::from_secs(10),
 ];
 
-/// Counts durations. Cheap where one thread counts; others may, too.
+/// A histogram of durations. Thread-safe, and cheapest when only one thread records.
 #[derive(Debug, Default)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKET_BOUNDS.len() + 1],
     sum_nanos: AtomicU64,
 }
 
-/// What was counted up to some moment.
+/// The values of one or more histograms at a point in time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HistogramSnapshot {
-    /// Times, and how many took at most so long.
+    /// Upper bound of each bucket, with the number of samples at or below it.
     pub cumulative: Vec<(Duration, u64)>,
-    /// How many there were.
+    /// Total number of samples.
     pub count: u64,
-    /// How long all of them took together.
+    /// Sum of all samples, in seconds.
     pub sum_seconds: f64,
 }
 
 impl Histogram {
-    /// One took so long.
+    /// Records one sample.
     pub fn record(&self, duration: Duration) {
         let bucket = BUCKET_BOUNDS.partition_point(|bound| *bound < duration);
         self.buckets[bucket].fetch_add(1, Relaxed);
-        // Centuries fit.
+        // A `u64` of nanoseconds holds centuries.
         self.sum_nanos
             .fetch_add(duration.as_nanos() as u64, Relaxed);
     }
 }
 
 impl HistogramSnapshot {
-    /// What several have counted.
+    /// Returns a snapshot of the sum of several histograms.
     pub fn merge<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Self {
         let mut all = Self {
             cumulative: BUCKET_BOUNDS.map(|bound| (bound, 0)).into(),

@@ -1,9 +1,9 @@
-//! PURE: ids in JSON. Applications number their users and projects as often as they name them.
+//! PURE: ids in JSON, which applications write either as strings or as integers.
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::value::RawValue;
 
-/// The text of a string, or the digits of an integer of any size.
+/// Returns the id as a string if `value` is a JSON string or an integer of any size.
 pub fn from_json(value: &RawValue) -> Option<String> {
     let json = value.get();
     let digits = json.strip_prefix('-').unwrap_or(json);
@@ -13,7 +13,7 @@ pub fn from_json(value: &RawValue) -> Option<String> {
     }
 }
 
-/// [`text`] for serde's `deserialize_with`.
+/// Adapter of [`from_json`] for serde's `deserialize_with`.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let value = Box::<RawValue>::deserialize(deserializer)?;
     from_json(&value).ok_or_else(|| D::Error::custom("expected a string or an integer"))

@@ -1,4 +1,4 @@
-//! PURE: a JSON object taken apart by name. Values stay raw text until somebody asks for them.
+//! PURE: shallow parsing of a JSON object into field names and unparsed values.
 
 use std::{borrow::Cow, fmt};
 
@@ -8,14 +8,14 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// Fields of one object; each is compared with those before it.
+/// Maximum number of fields in an object. Bounds the quadratic check for duplicates.
 const MAX_FIELDS: usize = 1000;
 
-/// The fields of an object, in their order; none comes twice.
+/// The fields of a JSON object in source order, with unparsed values. Duplicate names are rejected.
 #[derive(Debug, Default)]
 pub struct RawObject<'a>(pub Vec<(Cow<'a, str>, &'a RawValue)>);
 
-/// A key that borrows from the text if it has no escapes.
+/// A field name that borrows from the input unless it contains escapes.
 #[derive(Deserialize)]
 struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 
@@ -51,10 +51,10 @@ impl<'de> Visitor<'de> for ObjectVisitor {
     }
 }
 
-/// What kind of value a JSON text is.
+/// Describes the JSON type of `value` for an error message, such as "a string".
 pub fn describe_type(value: &RawValue) -> &'static str {
     match value.get().as_bytes().first() {
-        // As JavaScript writes the end of a text that was cut.
+        // JavaScript produces this when it truncates a string inside a surrogate pair.
         Some(b'"') if serde_json::from_str::<String>(value.get()).is_err() => {
             "a string with half a character (a lone surrogate)"
         }

@@ -1,4 +1,4 @@
-//! What all parts of Tidings stand on. `daemon/src/lib.rs` has the whole house.
+//! Utilities shared by all Tidings crates. `daemon/src/lib.rs` describes the layering.
 
 pub mod clock;
 pub mod cookies;
@@ -20,7 +20,8 @@ pub mod shell_syntax;
 pub mod text_file;
 pub mod tls;
 
-/// Declares an enum of which all values are known by name, and a method that gives the names.
+/// Declares an enum with a string name for each variant, an `ALL` constant, and a method that
+/// returns the name.
 #[macro_export]
 macro_rules! named {
     (
@@ -38,7 +39,7 @@ macro_rules! named {
         }
 
         impl $enum {
-            /// All of them, as they are numbered.
+            /// All variants, in declaration order.
             pub const ALL: [Self; [$($text),+].len()] = [$(Self::$value),+];
 
             $(#[$gives])+

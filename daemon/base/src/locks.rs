@@ -1,5 +1,7 @@
-//! Locks for data that is worth going on with after a panic: whoever held one has left it at most one step
-//! behind.
+//! Lock helpers that ignore poisoning, and striped locks.
+//!
+//! Use them for data that is still usable after a panic, because the panicking thread can have left
+//! it at most one update behind.
 
 use std::{
     array,
@@ -7,26 +9,27 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
-/// Waits for a lock.
+/// Locks a mutex, ignoring poisoning.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Waits until nobody writes.
+/// Acquires a read lock, ignoring poisoning.
 pub fn read<T>(rwlock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
     rwlock.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Waits until nobody else reads or writes.
+/// Acquires a write lock, ignoring poisoning.
 pub fn write<T>(rwlock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
     rwlock.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Locks that share the load of many keys. Keyed at random, so that nobody can aim at one of them.
+/// A fixed set of locks over which keys are spread to reduce contention. The hasher is randomly
+/// seeded, so clients cannot target one stripe.
 #[derive(Debug)]
 pub struct StripedLocks<L, const N: usize> {
     hasher: RandomState,
-    /// Each of them.
+    /// The individual locks.
     pub stripes: [L; N],
 }
 
@@ -40,9 +43,9 @@ impl<L: Default, const N: usize> Default for StripedLocks<L, N> {
 }
 
 impl<L, const N: usize> StripedLocks<L, N> {
-    /// The lock of a key.
+    /// Returns the lock that guards `key`.
     pub fn for_key<K: Hash + ?Sized>(&self, key: &K) -> &L {
-        // A map inside uses the low bits and the top seven.
+        // Avoid the low bits and the top seven, which a `HashMap` inside the stripe uses.
         let hash = self.hasher.hash_one(key) >> 32;
         &self.stripes[hash as usize % N]
     }

@@ -1,5 +1,7 @@
-//! What happens again and again, as the log is told of it: in one line a minute, with how often it was
-//! and one example. Whoever floods the node does not flood the log, and takes up no memory.
+//! Rate limiting for repeated log messages: at most one line a minute, with a count and one
+//! example.
+//!
+//! A client that floods the node can neither flood the log nor make it use more memory.
 
 use std::sync::{
     Mutex,
@@ -8,34 +10,34 @@ use std::sync::{
 
 use crate::protocol::frame::truncate_utf8;
 
-/// How long the log is left alone after a line, in milliseconds.
+/// Minimum time between two log lines.
 const LOG_INTERVAL_MS: u64 = 60_000;
 
-/// Bytes of an example.
+/// Maximum length of an example.
 const MAX_EXAMPLE_BYTES: usize = 200;
 
-/// One thing that happens again and again.
+/// Throttles the logging of one kind of recurring event.
 #[derive(Debug, Default)]
 pub struct LogThrottle {
-    /// When the log may hear of it again, unix milliseconds.
+    /// Earliest time of the next log line, in Unix milliseconds.
     next_log_at_ms: AtomicU64,
-    /// How often it has happened since the last line.
+    /// Number of occurrences since the last log line.
     count: AtomicU64,
-    /// One of those times.
+    /// An example from those occurrences.
     example: Mutex<Option<String>>,
 }
 
-/// What a line of the log has to say.
+/// The content of one throttled log line.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LogSummary {
-    /// How often it has happened since the line before.
+    /// Number of occurrences since the previous line.
     pub count: u64,
-    /// One of those times.
+    /// An example from those occurrences.
     pub example: String,
 }
 
 impl LogThrottle {
-    /// One that has not happened yet.
+    /// Creates a throttle that lets the first occurrence through.
     pub const fn new() -> Self {
         Self {
             next_log_at_ms: AtomicU64::new(0),
@@ -44,13 +46,14 @@ impl LogThrottle {
         }
     }
 
-    /// It has happened once more. Gives what to tell the log, if that has not heard of it for a minute.
+    /// Counts one occurrence. Returns a summary to log unless one was returned within the last
+    /// minute.
     pub fn record(&self, now_ms: u64, example: impl FnOnce() -> String) -> Option<LogSummary> {
         self.count.fetch_add(1, Relaxed);
         if self.try_claim_log_slot(now_ms) {
             return Some(self.take_summary(truncate_example(&example())));
         }
-        // Whoever finds it locked leaves it to the one who writes.
+        // If another thread holds the lock, its example will do.
         if let Ok(mut stored) = self.example.try_lock()
             && stored.is_none()
         {
@@ -59,7 +62,8 @@ impl LogThrottle {
         None
     }
 
-    /// Gives what happened since the last line, once that is a minute old. To be asked every few seconds.
+    /// Returns a summary of suppressed occurrences once a minute has passed since the last line.
+    /// Call this every few seconds.
     pub fn flush(&self, now_ms: u64) -> Option<LogSummary> {
         if self.count.load(Relaxed) == 0 || !self.try_claim_log_slot(now_ms) {
             return None;
@@ -67,10 +71,10 @@ impl LogThrottle {
         Some(self.take_summary(String::new()))
     }
 
-    /// Whether a line is due, which then is the caller's to write.
+    /// Returns whether a line is due. If so, the caller has claimed it and must log it.
     fn try_claim_log_slot(&self, now_ms: u64) -> bool {
         let next = self.next_log_at_ms.load(Relaxed);
-        // The clock may have been put back.
+        // The second condition handles a clock that jumped backwards.
         let is_due = now_ms >= next || next > now_ms + LOG_INTERVAL_MS;
         let then = now_ms + LOG_INTERVAL_MS;
         is_due

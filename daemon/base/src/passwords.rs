@@ -1,7 +1,7 @@
-//! Passwords and API keys as argon2id hashes in PHC strings.
+//! Argon2id hashing of passwords and API keys, stored as PHC strings.
 //!
-//! One hash takes 19 MiB and some tens of milliseconds of a core, so few are under way at once, off
-//! the async threads, and few more may wait.
+//! One hash needs 19 MiB and tens of milliseconds of CPU. Hashing therefore runs on blocking
+//! threads, with limited concurrency and a bounded queue.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,42 +11,43 @@ use argon2::{Algorithm, Argon2, Block, Params, Version};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
-/// How many hashes are under way at once.
+/// Maximum number of hashes computed concurrently.
 const MAX_RUNNING: usize = 2;
-/// How many more may be asked for; further ones are refused.
+/// Maximum number of hashes waiting to run. Further requests fail with `Busy`.
 const MAX_QUEUED: usize = 64;
-/// The same of those who hash apart.
+/// Maximum number of waiting hashes in a dedicated pool.
 const MAX_QUEUED_DEDICATED: usize = 16;
-/// What a stored hash may cost: less is no protection, more would be an outage.
+/// Accepted cost range of a stored hash. A lower cost is insecure; a higher one could exhaust the
+/// node.
 const MEMORY_COST_KIB: std::ops::RangeInclusive<u32> = 7 << 10..=1 << 20;
 const TIME_COST_PASSES: std::ops::RangeInclusive<u32> = 1..=16;
-/// Nobody types more; hashing megabytes would be work for nothing.
+/// Maximum password length. Avoids hashing megabytes of input.
 const MAX_PASSWORD_BYTES: usize = 1024;
-/// Bytes of a password that is all that stands before something that anybody may reach.
+/// Allowed length of a password that is the only protection of a publicly reachable endpoint.
 pub const STRONG_PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 12..=MAX_PASSWORD_BYTES;
-/// Stands in for the hash of a user who does not exist: the time to check it is that of a real one.
-/// No password is known for it, and none would be let in.
+/// Hash that is checked when the user does not exist, so that timing does not reveal this. No
+/// password for it is known, and a match would be ignored.
 const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$dGlkaW5ncy1ub2JvZHkhIQ\
                       $AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
 
-/// Why a password was neither hashed nor judged.
+/// Error from hashing or verifying a password.
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordError {
-    /// Too many are being hashed already; worth trying again.
+    /// The hashing queue is full. The caller may retry.
     #[error("too many passwords are being checked")]
     Busy,
     /// The password is empty or too long.
     #[error("a password must have 1 to {MAX_PASSWORD_BYTES} bytes")]
     InvalidLength,
-    /// It is too easily guessed for what it opens, or too long.
+    /// The password is too short for a public endpoint, or too long.
     #[error("a password for this must have {} to {MAX_PASSWORD_BYTES} bytes", STRONG_PASSWORD_BYTES.start())]
     TooShort,
-    /// A stored hash is not one that can be checked, or hashing itself failed.
+    /// The stored hash is malformed, or hashing failed.
     #[error("cannot hash: {0}")]
     Hash(HashError),
 }
 
-/// The right to hash, shared by all who need it.
+/// Runs password hashing with bounded concurrency. Clones share the same limits.
 #[derive(Clone, Debug)]
 pub struct PasswordPool {
     running: Arc<Semaphore>,
@@ -54,8 +55,8 @@ pub struct PasswordPool {
     buffers: Arc<BufferPool>,
 }
 
-/// What hashes took that are done, for the next ones: an allocator may keep what is freed for the
-/// thread that had it, and hashes come on any of hundreds.
+/// Reusable Argon2 working memory. An allocator may cache freed memory per thread, and hashes run
+/// on any of hundreds of blocking threads, so allocating each time would bloat the process.
 #[derive(Debug, Default)]
 struct BufferPool(Mutex<Vec<Vec<Block>>>);
 
@@ -66,7 +67,8 @@ impl Default for PasswordPool {
 }
 
 impl PasswordPool {
-    /// A right of its own, one hash at a time: for what is not to wait behind a flood of logins.
+    /// Creates a separate pool that runs one hash at a time, for checks that must not queue behind
+    /// a flood of logins.
     pub fn dedicated() -> Self {
         Self::new(1, MAX_QUEUED_DEDICATED)
     }
@@ -87,8 +89,8 @@ impl PasswordPool {
         self.run(move || hash_blocking(&password)).await
     }
 
-    /// Whether the password is the one that was hashed. Without a hash it never is, after the same
-    /// time.
+    /// Returns whether `password` matches `hash`. If `hash` is `None`, returns `false` after the
+    /// same amount of work.
     pub async fn verify(&self, password: &str, hash: Option<&str>) -> Result<bool, PasswordError> {
         if check_length(password).is_err() {
             return Ok(false);
@@ -112,7 +114,8 @@ impl PasswordPool {
         let running = self.running.clone().acquire_owned().await;
         let permit = running.expect("the semaphore is never closed");
         let hashed = tokio::task::spawn_blocking(move || {
-            // Held by the work, not by who waits for it: a caller that goes away frees no core.
+            // The blocking task holds the permit, because cancelling the caller does not stop the
+            // hashing.
             let _permit = permit;
             work()
         });
@@ -128,7 +131,7 @@ impl PasswordPool {
     }
 }
 
-/// Hashes a new password with a fresh salt, on the caller's thread.
+/// Hashes a new password with a fresh salt, blocking the calling thread.
 pub fn hash_blocking(password: &str) -> Result<String, PasswordError> {
     check_length(password)?;
     let hash = Argon2::default().hash_password(password.as_bytes());
@@ -163,7 +166,7 @@ impl BufferPool {
         memory
     }
 
-    /// At most as many come back as were under way at once.
+    /// Returns a buffer to the pool, which never holds more buffers than hashes ran concurrently.
     fn put(&self, memory: Vec<Block>) {
         self.lock().push(memory);
     }
@@ -173,7 +176,7 @@ impl BufferPool {
     }
 }
 
-/// The same of what is all that stands before something that anybody may reach.
+/// Like [`hash_blocking`], but requires a length within [`STRONG_PASSWORD_BYTES`].
 pub fn hash_strong(password: &str) -> Result<String, PasswordError> {
     if STRONG_PASSWORD_BYTES.contains(&password.len()) {
         hash_blocking(password)
@@ -182,7 +185,7 @@ pub fn hash_strong(password: &str) -> Result<String, PasswordError> {
     }
 }
 
-/// Whether a text is a hash that a password can be checked against, at a sane cost.
+/// Returns whether `text` is a complete Argon2id hash with cost parameters in the accepted range.
 pub fn is_valid_hash(text: &str) -> bool {
     PasswordHash::new(text).is_ok_and(|hash| {
         let is_complete = hash.salt.is_some() && hash.hash.is_some();

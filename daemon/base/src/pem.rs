@@ -1,6 +1,7 @@
-//! Certificates and private keys in PEM, as people have them: also on one line, indented or with `\n`
-//! for line breaks. An error names the cause and its cure, and quotes nothing; the errors of the
-//! libraries' parsers quote their input.
+//! Lenient PEM parser for certificates and private keys.
+//!
+//! Accepts PEM that is on one line, is indented, or has escaped line breaks. Errors state the cause
+//! and the fix. Unlike those of the library parsers, they never quote the input.
 
 use std::{io, path::Path};
 
@@ -9,7 +10,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 use crate::text_file;
 
-/// Why a PEM file cannot be used.
+/// Error from reading or parsing a PEM file.
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
     /// The file cannot be read.
@@ -21,16 +22,16 @@ pub enum PemError {
     /// The file has no usable private key.
     #[error("there is no usable private key in it: {0}")]
     NoKey(&'static str),
-    /// The file is binary.
+    /// The file is binary, for example DER or PKCS #12.
     #[error(
         "it is no PEM; convert DER with `openssl x509 -inform der -in FILE` or `openssl pkey -inform \
          der -in FILE`, and PKCS #12 with `openssl pkcs12 -nodes -in FILE`"
     )]
     Binary,
-    /// A block has no end, or is not base64.
+    /// A block has no END line, or is not valid base64.
     #[error("block {0} is cut short or damaged; copy it again, with its BEGIN and END lines")]
     Damaged(usize),
-    /// Only this module's reader accepts it.
+    /// The lenient parser accepts the file, but a strict one would not.
     #[error("save it in UTF-8 without a byte-order mark, and with its line breaks")]
     NonStandard,
 }
@@ -38,7 +39,7 @@ pub enum PemError {
 const ENCRYPTED_KEY_HINT: &str =
     "the key is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW`";
 
-/// The explanation for each label that is found in place of the expected one.
+/// Hints for PEM labels that were found instead of the expected one.
 const HINTS_BY_LABEL: [(&str, &str); 7] = [
     ("ENCRYPTED PRIVATE KEY", ENCRYPTED_KEY_HINT),
     (
@@ -64,9 +65,9 @@ const HINTS_BY_LABEL: [(&str, &str); 7] = [
     ),
 ];
 
-/// Reads the text of a file.
+/// Reads a PEM file as text.
 pub fn read(path: &Path) -> Result<String, PemError> {
-    // Anything but a file may never come to an end.
+    // Reading a pipe or device might never finish.
     if path.exists() && !path.is_file() {
         return Err(PemError::Read(io::Error::other("it must be a PEM file")));
     }
@@ -81,7 +82,7 @@ pub fn read(path: &Path) -> Result<String, PemError> {
         .ok_or(PemError::Binary)
 }
 
-/// The certificates in a text, in their order; at least one.
+/// Returns the certificates in `text`, in order. Fails if there are none.
 pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let matching = blocks(text).filter(|block| block.label == "CERTIFICATE");
     let found = matching.map(|block| block.decode().map(CertificateDer::from));
@@ -92,7 +93,7 @@ pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError
     }
 }
 
-/// The first private key in a text.
+/// Returns the first private key in `text`.
 pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
     for block in blocks(text) {
         return Ok(match block.label {
@@ -108,7 +109,8 @@ pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
     Err(PemError::NoKey(hint(text)))
 }
 
-/// Checks a file with certificates, and perhaps a key, that a library reads by itself.
+/// Checks that a library's strict parser can read the certificates in a file, and its private key
+/// if `needs_key` is set.
 pub fn check_strictly(path: &Path, needs_key: bool) -> Result<(), PemError> {
     let text = read(path)?;
     let count = certificates(&text)?.len();
@@ -134,16 +136,16 @@ fn hint(text: &str) -> &'static str {
 const BEGIN_MARKER: &str = "-----BEGIN ";
 
 struct Block<'a> {
-    /// Counted from 1.
+    /// Position of the block in the file, starting at 1.
     number: usize,
     label: &'a str,
-    /// None if it has no end.
+    /// Base64 content, or `None` if the END line is missing.
     body: Option<&'a str>,
 }
 
 fn blocks(text: &str) -> impl Iterator<Item = Block<'_>> {
     let starts = text.match_indices(BEGIN_MARKER).map(|(at, _)| at);
-    // A block whose lines are comments has been taken out.
+    // Skip blocks that are commented out.
     let is_active = |at: &usize| {
         let line = text[..*at].rsplit(['\n', '\r']).next().unwrap_or_default();
         !line.trim_start().starts_with('#')

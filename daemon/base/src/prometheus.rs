@@ -1,5 +1,7 @@
-//! What Prometheus reads: the registry of `metrics`, made anew for each scrape. The program counts in
-//! plain numbers and hands them over when asked; a series that nobody hands over is gone.
+//! Rendering of metrics in the Prometheus text format.
+//!
+//! The programs count in plain numbers, and a new `metrics` registry is filled from them for each
+//! scrape. A series that is no longer reported therefore disappears.
 
 use metrics::{Label, counter, describe_counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::{
@@ -9,20 +11,22 @@ use metrics_exporter_prometheus::{
 
 use crate::histogram::HistogramSnapshot;
 
-/// The content type of a page: the text format's version 0.0.4, see prometheus.io, "Exposition formats".
+/// Content type of version 0.0.4 of the text format. See prometheus.io, "Exposition formats".
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The families of one scrape.
+/// Collects the metric families of one scrape.
 pub struct MetricsPage {
-    /// What all names begin with.
+    /// Prefix of all metric names.
     prefix: &'static str,
     /// Counters and gauges.
     registry: PrometheusRecorder,
-    /// What the registry cannot write: histograms that come in buckets, and families without a sample.
+    /// Families that the registry cannot render: pre-bucketed histograms, and families without
+    /// samples.
     prerendered: Vec<String>,
 }
 
-/// The page that `fill` makes, on a thread that may block: it takes some milliseconds.
+/// Renders the metrics that `fill` adds. Runs on a blocking thread, since it takes a few
+/// milliseconds.
 pub async fn page(
     prefix: &'static str,
     fill: impl FnOnce(&mut MetricsPage) + Send + 'static,
@@ -40,12 +44,13 @@ pub async fn page(
 }
 
 impl MetricsPage {
-    /// A family with one sample. It is a counter if its name ends in `_total`, else a gauge.
+    /// Adds a metric without labels. It is a counter if `name` ends in `_total`, and a gauge
+    /// otherwise.
     pub fn metric(&mut self, name: &str, help: &'static str, value: f64) {
         self.family(name, help, [], [([""; 0], value)]);
     }
 
-    /// The same with several samples, told apart by the values of these labels.
+    /// Adds a counter or gauge with one sample per combination of label values.
     pub fn family<const N: usize, V: ToString>(
         &mut self,
         name: &str,
@@ -77,7 +82,7 @@ impl MetricsPage {
         });
     }
 
-    /// A family of how long something takes.
+    /// Adds a histogram of durations.
     pub fn histogram(&mut self, name: &str, help: &'static str, snapshot: &HistogramSnapshot) {
         let name = format!("{}{name}", self.prefix);
         let mut text = family_header(&name, "histogram", help);
@@ -96,7 +101,7 @@ impl MetricsPage {
         self.prerendered.push(text);
     }
 
-    /// All families by name: the registry has them and their samples in any order.
+    /// Renders all families sorted by name, since the registry's order is arbitrary.
     fn text(self) -> String {
         let text = self.registry.handle().render();
         let sorted = text.split_terminator("\n\n").map(|family| {
@@ -110,7 +115,7 @@ impl MetricsPage {
     }
 }
 
-/// The first lines of a family.
+/// Returns the `HELP` and `CONTENT_TYPE` lines of a family.
 fn family_header(name: &str, kind: &str, help: &str) -> String {
     let mut text = String::new();
     write_help_line(&mut text, name, None, None, help);

@@ -1,18 +1,18 @@
-//! The wire, and nothing else: Engine.IO 4 packets, Socket.IO 5 packets, WebSocket frame heads.
+//! Wire formats: Engine.IO 4 packets, Socket.IO 5 packets and WebSocket frame headers.
 //!
-//! Pure: bytes in, values or bytes out; no clock, no I/O, no state that outlives a call.
+//! Pure: no clock, no I/O, and no state that outlives a call.
 //!
-//! - [`frame`]: one packet ready for a socket, shared by every connection it goes to
-//! - [`engine`]: Engine.IO packets, poll bodies, the handshake
-//! - [`socket`]: Socket.IO packets, events, acknowledgements, binary placeholders
-//! - [`reason`]: transports, and why connections end
-//! - `answer`: what a polling client is answered
+//! - [`frame`]: an encoded packet, shared by all connections that send it
+//! - [`engine`]: Engine.IO packets, polling payloads and the handshake
+//! - [`socket`]: Socket.IO packets, events, acknowledgements and binary placeholders
+//! - [`reason`]: transports and disconnect reasons
+//! - `poll_response`: responses to long-polling requests
 //!
-//! **Invariant:** JSON from a client is checked, never rebuilt. What is relayed is the very text
-//! that came in, so key order, number spelling and white space survive.
+//! **Invariant:** JSON from a client is validated but never re-serialized. It is relayed verbatim,
+//! so key order, number formatting and whitespace are preserved.
 //!
-//! **Invariant:** no Socket.IO packet holds U+001E, the separator of poll bodies: JSON cannot hold
-//! it unescaped, and namespaces with control characters are refused.
+//! **Invariant:** no Socket.IO packet contains U+001E, the separator of polling payloads. JSON
+//! cannot contain it unescaped, and namespaces with control characters are rejected.
 
 #[cfg(test)]
 mod arbitrary;
@@ -26,81 +26,81 @@ pub mod socket;
 pub use frame::Frame;
 pub use json::MAX_DEPTH;
 
-/// Why bytes from a client are not a packet. The connection that sent them is closed.
+/// Error from decoding a client's packet. The connection that sent it is closed.
 ///
-/// No variant holds what the client sent, so every one is safe to log.
+/// No variant contains client input, so all are safe to log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum DecodeError {
-    /// A text frame or a piece of a poll body with nothing in it.
+    /// A text frame, or a packet in a polling payload, is empty.
     #[error("packet is empty, must begin with its type")]
     Empty,
-    /// A text packet or poll body with bytes that are not UTF-8.
+    /// A text packet or polling payload is not valid UTF-8.
     #[error("text is not valid UTF-8")]
     Utf8,
-    /// The first character is no Engine.IO packet type.
+    /// The first character is not an Engine.IO packet type.
     #[error("engine packet type is unknown, must be 0 to 6 or b")]
     EngineType,
-    /// What follows `b` cannot be decoded.
+    /// The data after the `b` prefix is not valid base64.
     #[error("binary packet is not valid base64")]
     Base64,
-    /// The first character of a message is no Socket.IO packet type.
+    /// The first character of a message is not a Socket.IO packet type.
     #[error("packet type is unknown, must be 0 to 6")]
     SocketType,
-    /// A binary packet without `<count>-` after its type, or with a count of nothing.
+    /// A binary packet lacks `<count>-` after its type, or the count is zero.
     #[error("attachment count is malformed, must be a number above 0 and then -")]
     AttachmentCount,
-    /// A binary packet that announces too much.
+    /// A binary packet announces more attachments than allowed.
     #[error(
         "packet has too many attachments, at most {} are allowed",
         socket::MAX_ATTACHMENTS
     )]
     TooManyAttachments,
-    /// A namespace with control characters in it.
+    /// The namespace contains control characters.
     #[error("namespace holds a control character, must be printable")]
     Namespace,
-    /// An acknowledgement id that JavaScript could not represent.
+    /// The acknowledgement id exceeds JavaScript's largest safe integer.
     #[error(
         "acknowledgement id is too large, at most {} is allowed",
         socket::MAX_ACK_ID
     )]
     IdTooLarge,
-    /// The payload does not parse.
+    /// The payload is not valid JSON.
     #[error("payload is not valid JSON")]
     Json,
-    /// The payload parses but would exhaust the stack of a recursive reader.
+    /// The payload is nested deeply enough to overflow the stack of a recursive parser.
     #[error("payload is nested too deeply, at most {MAX_DEPTH} levels are allowed")]
     Depth,
-    /// CONNECT with anything but an object.
+    /// The payload of a CONNECT is not an object.
     #[error("connect payload must be an object or absent")]
     ConnectData,
-    /// DISCONNECT with a payload.
+    /// A DISCONNECT has a payload.
     #[error("disconnect must not have a payload")]
     DisconnectData,
-    /// CONNECT_ERROR, which only servers send.
+    /// The client sent a CONNECT_ERROR, which only servers may send.
     #[error("connect_error must not be sent by a client")]
     ConnectError,
-    /// EVENT without a usable first item.
+    /// An EVENT does not start with a valid event name.
     #[error("event payload must be an array that begins with a string or a number")]
     EventData,
-    /// EVENT under a name that means something to the client library itself.
+    /// An EVENT uses a name that the client libraries reserve.
     #[error("event name is reserved, must be none of: {}", socket::RESERVED_NAMES.join(", "))]
     ReservedName,
-    /// ACK without an array.
+    /// The payload of an ACK is not an array.
     #[error("acknowledgement payload must be an array")]
     AckData,
-    /// ACK that does not say which event it answers.
+    /// An ACK has no id.
     #[error("acknowledgement has no id, must have one")]
     MissingId,
-    /// A placeholder that stands for no attachment.
+    /// A placeholder does not refer to an attachment of the packet.
     #[error("placeholder is illegal, its num must be an integer from 0 up to the attachment count")]
     Placeholder,
 }
 
-/// Reads bytes from a client as text.
+/// Interprets bytes from a client as UTF-8.
 ///
 /// # Errors
 ///
-/// [`DecodeError::Utf8`] if they are not UTF-8.
+/// [`DecodeError::Utf8`] if they are not valid UTF-8.
 pub fn decode_utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
     std::str::from_utf8(bytes).map_err(|_| DecodeError::Utf8)
 }
@@ -122,7 +122,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
-        /// All that a client's text goes through.
+        /// Runs every decoder that client input passes through.
         #[test]
         fn memory_is_bounded_for_any_input(
             data in tidings_bounds::json(&["_placeholder", "num"]),

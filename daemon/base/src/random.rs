@@ -1,4 +1,4 @@
-//! Unguessable ids and secrets, from the system's random source.
+//! Unguessable ids and secrets from the operating system's random source.
 
 use std::cell::RefCell;
 
@@ -6,25 +6,26 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// The largest multiple of 62 in a byte: bytes from here on would favour the first characters.
+/// Largest multiple of 62 that fits in a byte. Bytes from this value up are discarded to avoid
+/// modulo bias.
 const UNBIASED_LIMIT: u8 = 248;
 
-/// `N` random bytes.
+/// Returns `N` random bytes.
 pub fn bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     fill(&mut bytes);
     bytes
 }
 
-/// Fills a few bytes with random ones. A thread asks the system for many at a time and gives each
-/// byte out once.
+/// Fills `bytes` with random data. Small requests are served from a per-thread pool, which hands
+/// out each byte only once.
 pub fn fill(bytes: &mut [u8]) {
-    /// One system call for the ids of about thirty clients.
+    /// Size of the pool. One system call covers the ids of about thirty clients.
     const POOL_BYTES: usize = 1024;
     thread_local! {
         static POOL: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
-    // It can only fail before the kernel has gathered its first randomness, long before any start.
+    // This can only fail before the kernel's entropy pool is initialized, early in boot.
     let fill_from_os =
         |bytes: &mut [u8]| getrandom::fill(bytes).expect("the system gives random bytes");
     if bytes.len() > POOL_BYTES {
@@ -42,12 +43,13 @@ pub fn fill(bytes: &mut [u8]) {
     });
 }
 
-/// A session id: 192 random bits in 32 URL-safe characters, as `express-session` makes them.
+/// Returns a session id in the format of `express-session`: 192 random bits as 32 URL-safe
+/// characters.
 pub fn session_id() -> String {
     URL_SAFE_NO_PAD.encode(bytes::<24>())
 }
 
-/// Random letters and digits, 5.95 bits each.
+/// Returns `len` random letters and digits, with 5.95 bits of entropy each.
 pub fn base62(len: usize) -> String {
     let mut text = String::with_capacity(len);
     while text.len() < len {
@@ -84,7 +86,7 @@ mod tests {
         text.bytes().for_each(|byte| counts[byte as usize] += 1);
         let used: Vec<u32> = counts.into_iter().filter(|&count| count > 0).collect();
         assert_eq!(used.len(), 62);
-        // Eight standard deviations.
+        // The range allows eight standard deviations.
         assert!(
             used.iter().all(|count| (750..1_250).contains(count)),
             "{used:?}"

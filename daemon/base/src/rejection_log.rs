@@ -1,7 +1,11 @@
-//! Whom this node refuses, and why: a client is told little of it, and a page often nothing. The log has a
-//! line a minute for each cause, with an example and the setting that decides.
+//! Throttled logging of rejected clients.
 //!
-//! An example names addresses, users and origins; never a token, a cookie or a payload, so also no URL.
+//! A client learns little about why it was rejected, and a web page often nothing, so the log has
+//! to explain it. Each cause gets at most one line a minute, with an example and the relevant
+//! setting.
+//!
+//! Examples may contain addresses, users and origins, but never a token, cookie, payload or full
+//! URL.
 
 use std::net::IpAddr;
 
@@ -10,16 +14,16 @@ use crate::{
     log_throttle::{LogSummary, LogThrottle},
 };
 
-/// Declares the causes: what the log says of each, and the setting that decides.
+/// Declares the rejection causes, each with its log message and the relevant setting.
 macro_rules! causes {
     ($($(#[$about:meta])+ $cause:ident: $what:literal, $setting:literal;)+) => {
-        /// Why somebody is refused.
+        /// Reason for rejecting a client.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Cause {
             $($(#[$about])+ $cause,)+
         }
 
-        /// All of them, as they are numbered.
+        /// All causes, in declaration order.
         const CAUSES: [Cause; [$($setting),+].len()] = [$(Cause::$cause),+];
 
         impl Cause {
@@ -33,79 +37,81 @@ macro_rules! causes {
 }
 
 causes! {
-    /// A page of another host that is not listed.
+    /// The origin is on another host and is not in `http.origins`.
     Origin: "a page of another host is refused, as its origin is not listed", "http.origins";
-    /// A page of this very host, but for the scheme: a proxy in front does not say that it speaks TLS.
+    /// The origin differs from this host only in its scheme, typically because a proxy did not
+    /// report TLS.
     Scheme:
         "a page of this host is refused: it was served by another scheme than its request seems to \
         come by. A proxy in front must be trusted, and say X-Forwarded-Proto",
         "http.trusted_proxies";
-    /// An address has had its new connections.
+    /// An address exceeded its rate of new connections.
     ConnectionRate:
         "an address is refused: it has had its new connections for this minute",
         "limits.connections_per_minute_per_ip";
-    /// The same, where the address may hide many clients.
+    /// A private address, which may be shared by many clients, exceeded its rate of new
+    /// connections.
     SharedAddressRate:
         "many clients come from one private address, which is refused: if it hides them, as a proxy \
         does, name it in http.trusted_proxies; else raise the limit",
         "limits.connections_per_minute_per_ip";
-    /// The node has as many connections as it may.
+    /// The node has reached its connection limit.
     ConnectionLimit: "clients are refused: this node has as many as it may", "limits.connections";
-    /// Somebody looks for Socket.IO where it is not.
+    /// A Socket.IO client requested the wrong path.
     Path:
         "a client is refused: it looks for Socket.IO at another path than this node's",
         "listen.path";
-    /// A client of Socket.IO 2 or older.
+    /// The client uses Socket.IO 2 or older.
     Version:
         "a client is refused: it speaks another protocol than Socket.IO 3 and 4",
         "none: the client must be newer";
-    /// A transport that is not offered.
+    /// The requested transport is disabled.
     Transport:
         "a client is refused: it asks for a transport that is not offered",
         "engine.transports";
-    /// A namespace that is not there.
+    /// The requested namespace does not exist.
     Namespace:
         "a client is refused: it asks for a namespace that is not there. Name it to have it here, with \
         linked = true if it is a Socket.IO server's",
         "[[namespaces]]";
-    /// A packet or a body is too long.
+    /// A packet or request body is too large.
     PayloadTooLarge: "a client is refused: what it sends is too long", "limits.payload";
-    /// A client reads more slowly than it is sent to.
+    /// A client does not keep up with the data sent to it.
     SlowReader:
         "a client is closed: it takes less than it is sent, and too much waits for it",
         "limits.outbox";
-    /// A user has sent too many events.
+    /// A user exceeded the event rate limit.
     EventRate: "events of a user are refused: there are too many", "limits.events_per_minute_per_user";
-    /// A user has too many rooms.
+    /// A user exceeded the subscription limit.
     SubscriptionLimit: "a user is refused a room: it is in too many", "limits.subscriptions_per_user";
-    /// An address has tried to log in too often.
+    /// An address exceeded the login rate limit.
     LoginRatePerIp:
         "a login is refused: there were too many from its address",
         "limits.logins_per_minute_per_ip";
-    /// Somebody has tried to log in as one user too often.
+    /// A username exceeded the login rate limit.
     LoginRatePerUser:
         "a login is refused: there were too many under its name",
         "limits.logins_per_minute_per_user";
-    /// A proxy that is to speak the PROXY protocol does not, or not well.
+    /// A trusted proxy sent no PROXY protocol header, or an invalid one.
     MissingProxyHeader:
         "a connection of a trusted proxy is refused: it must begin with a header of the PROXY \
         protocol",
         "http.proxy_protocol";
-    /// Somebody speaks the PROXY protocol who is not to.
+    /// A peer sent a PROXY protocol header that was not expected from it.
     UnexpectedProxyHeader:
         "a connection is refused: it begins with a header of the PROXY protocol, which is read \
         with http.proxy_protocol from http.trusted_proxies alone",
         "http.trusted_proxies";
-    /// Headers of a trusted proxy name different clients.
+    /// Forwarding headers from a trusted proxy disagree about the client's address.
     ConflictingClientIp:
         "the headers of a trusted proxy name different clients, so it counts as the client: say \
         which header is the proxy's own",
         "http.client_ip_header";
-    /// A client shows no session that counts.
+    /// The client presented no valid session.
     InvalidSession: "a client is not let in: what it shows is no session that counts here", "auth.mode";
 }
 
-/// What the log has not heard of each.
+/// One log throttle per cause.
 static THROTTLES: [LogThrottle; CAUSES.len()] = [const { LogThrottle::new() }; CAUSES.len()];
 
 impl Cause {
@@ -116,15 +122,16 @@ impl Cause {
     }
 }
 
-/// Somebody is refused. `example` says who, if the log is to hear of it.
+/// Counts a rejection and logs it, subject to throttling. `example` describes the client and is
+/// called only when needed.
 pub fn log_rejection(cause: Cause, example: impl FnOnce() -> String) {
     if let Some(line) = THROTTLES[cause as usize].record(now_ms(), example) {
         cause.log(&line);
     }
 }
 
-/// An address is refused, as it has had its new connections. One of a private network may be that of a
-/// proxy or of a container's network, behind which many clients are.
+/// Logs that `ip` exceeded its connection rate. A private address gets its own message, since it
+/// may be a proxy or container network with many clients behind it.
 pub fn log_rate_limited_ip(ip: IpAddr) {
     let is_private = match ip.to_canonical() {
         IpAddr::V4(ip) => {
@@ -140,8 +147,8 @@ pub fn log_rate_limited_ip(ip: IpAddr) {
     log_rejection(cause, || ip.to_string());
 }
 
-/// A path or a namespace that a client named, as the log may have it: what does not look like a name may be
-/// a token.
+/// Makes a client-supplied path or namespace safe to log: drops the query, and hides segments that
+/// could be tokens.
 pub fn redact_path(path: &str) -> String {
     const MAX_SEGMENT_BYTES: usize = 16;
     const MAX_SEGMENT_DIGITS: usize = 3;
@@ -158,7 +165,7 @@ pub fn redact_path(path: &str) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
-/// Tells the log of those whom it has not heard of. To be called every few seconds.
+/// Logs the rejections that were suppressed by throttling. Call this every few seconds.
 pub fn flush() {
     let now_ms = now_ms();
     for cause in CAUSES {

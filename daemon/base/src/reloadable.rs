@@ -1,37 +1,37 @@
-//! What a reload replaces while others go on reading it.
+//! Values that a configuration reload can replace while other threads read them.
 
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 
-/// A value that many read, on every thread and without waiting, and that is replaced as a whole. A
-/// cheap handle; its clones see the same value.
+/// A shared value with lock-free reads that is replaced atomically. Cheap to clone; all clones see
+/// the same value.
 #[derive(Debug)]
 pub struct Reloadable<T>(Arc<ArcSwap<T>>);
 
 impl<T> Reloadable<T> {
-    /// Begins with a value.
+    /// Creates a handle with an initial value.
     pub fn new(value: T) -> Self {
         Self(Arc::new(ArcSwap::from_pointee(value)))
     }
 
-    /// The value of now. To be let go soon, and not to be held across an await.
+    /// Borrows the current value. Drop the guard promptly, and do not hold it across an `await`.
     pub fn load(&self) -> Guard<Arc<T>> {
         self.0.load()
     }
 
-    /// The value of now, for as long as it is needed.
+    /// Returns the current value as an `Arc`, which may be held for any length of time.
     pub fn load_full(&self) -> Arc<T> {
         self.0.load_full()
     }
 
-    /// Replaces it; who reads from here on sees the new one.
+    /// Replaces the value. Later loads see the new one.
     pub fn replace(&self, value: T) {
         self.0.store(Arc::new(value));
     }
 }
 
-// Derived, it would ask for a `T` that can be cloned.
+// Not derived, because that would require `T: Clone`.
 impl<T> Clone for Reloadable<T> {
     fn clone(&self) -> Self {
         Self(self.0.clone())

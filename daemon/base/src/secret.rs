@@ -1,25 +1,26 @@
-//! The reader of all secrets that come from files, credentials and standard input, in both programs.
-//! No warning or error quotes a secret.
+//! Reading of secrets from files, credentials and standard input, shared by both programs. Warnings
+//! and errors never quote a secret.
 
 use std::{io, path::Path};
 
 use crate::text_file;
 
-/// The secret in a file.
+/// A secret read from a file.
 pub struct SecretFile {
-    /// Without a byte-order mark, and without white space around it.
+    /// The secret, without a byte-order mark or surrounding whitespace.
     pub text: String,
-    /// Whether it began with the mark of UTF-8, which earlier releases took for a part of the secret.
+    /// Whether the file started with a UTF-8 byte-order mark, which earlier releases treated as
+    /// part of the secret.
     pub has_bom: bool,
 }
 
 impl SecretFile {
-    /// Reads a file.
+    /// Reads a secret from the file at `path`.
     pub fn read(path: &Path) -> io::Result<Self> {
         Self::decode(&std::fs::read(path)?)
     }
 
-    /// Reads the content of a file.
+    /// Decodes a secret from the contents of a file.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         Ok(Self {
             text: text_file::decode(bytes)?.trim().to_owned(),
@@ -27,7 +28,7 @@ impl SecretFile {
         })
     }
 
-    /// A warning about the byte-order mark, if there is one.
+    /// Returns a warning if the file started with a byte-order mark.
     pub fn bom_warning(&self) -> Option<&'static str> {
         self.has_bom.then_some(
             "its file begins with a byte-order mark, which is no part of the secret. Earlier releases \
@@ -36,8 +37,8 @@ impl SecretFile {
     }
 }
 
-/// Describes what in a secret its owner may not have meant. The secret is used as it is, because
-/// another program may have the same bytes.
+/// Returns a warning if a secret looks like a copy-and-paste mistake. The secret is still used
+/// unchanged, because another program may use the same bytes.
 pub fn warning(secret: &str) -> Option<&'static str> {
     let is_quoted = |(open, close)| secret.starts_with(open) && secret.ends_with(close);
     let is_variable = |name: &str| {
@@ -73,7 +74,7 @@ pub fn warning(secret: &str) -> Option<&'static str> {
     })
 }
 
-/// Leaves out the value that a serde error quotes, unless it is too short to be a secret.
+/// Redacts the value quoted in a serde error, unless it is too short to be a secret.
 pub fn redact_serde_error(message: &str) -> String {
     const MIN_SECRET_BYTES: usize = 12;
     let value = message.find(['"', '`']).zip(message.rfind(", expected"));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// A value that means something else in a shell.
+/// A problem with a value that a shell would have expanded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// The literal value is never intended, and would do harm.
@@ -11,7 +11,7 @@ pub enum Finding {
     Warn(String),
 }
 
-/// Examines a secret. `advice` says what to write instead.
+/// Checks a secret for unexpanded variables. `advice` tells the user what to write instead.
 pub fn check_secret(text: &str, advice: &str) -> Option<Finding> {
     let within = |open, close| {
         text.strip_prefix(open)
@@ -33,7 +33,7 @@ pub fn check_secret(text: &str, advice: &str) -> Option<Finding> {
     }
 }
 
-/// Examines a path. One that exists may hold data, so it is not refused.
+/// Checks a path for `~` and variables. An existing path may hold data, so it only gets a warning.
 pub fn check_path(text: &str) -> Option<Finding> {
     let is_expanded =
         text == "~" || ["~/", "$"].iter().any(|it| text.starts_with(it)) || text.contains("${");
@@ -44,7 +44,7 @@ pub fn check_path(text: &str) -> Option<Finding> {
     })
 }
 
-/// Examines any other text.
+/// Checks any other value for `${…}`.
 pub fn check_text(text: &str, advice: &str) -> Option<Finding> {
     let has_variable = text
         .split_once("${")

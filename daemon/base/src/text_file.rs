@@ -1,4 +1,4 @@
-//! Text files as editors and shells save them: settings, secrets and PEM.
+//! Reading of settings, secrets and PEM files in the encodings that editors and shells produce.
 
 use std::{io, path::Path};
 
@@ -7,8 +7,8 @@ pub fn read(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?)
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte-order mark, which Windows PowerShell's `>` writes. The mark
-/// is left out. An error quotes nothing.
+/// Decodes UTF-8, or UTF-16 with a byte-order mark as written by Windows PowerShell's `>`. Strips
+/// the mark. Errors never quote the input.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
@@ -20,19 +20,21 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         bytes => str::from_utf8(bytes).ok().map(str::to_owned),
     };
-    // UTF-16 without a mark is valid UTF-8, with a NUL in each letter.
+    // UTF-16 without a mark can be valid UTF-8, but it contains NUL bytes.
     let text = text.filter(|text| !text.contains('\0'));
     let text =
         text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8"))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Returns a path for a message, or `***` if it may be a secret that was given in place of its file.
+/// Returns a path for a message, or `***` if it may be a secret that was given in place of its
+/// file.
 pub fn redact_path(path: &Path) -> String {
     const EXTENSIONS: [&str; 6] = ["key", "pem", "crt", "toml", "txt", "secret"];
     let text = path.display().to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "/._- ".contains(c);
-    // Base64 can begin with a slash, but hardly with the name of a folder that exists.
+    // Base64 can start with a slash, but is unlikely to start with the name of an existing
+    // directory.
     let top = path
         .ancestors()
         .filter(|it| it.file_name().is_some())

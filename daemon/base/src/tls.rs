@@ -1,4 +1,4 @@
-//! TLS for the listeners: certificate and key from PEM files, or as a CA gives them.
+//! TLS configuration for the listeners, with certificates from PEM files or from an ACME CA.
 
 mod certificate;
 
@@ -29,7 +29,7 @@ use crate::{
     text_file::redact_path,
 };
 
-/// A certificate and its key, both in PEM files.
+/// Paths of the PEM files with the certificate and its key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TlsPaths {
     /// The certificate chain, leaf first.
@@ -38,23 +38,24 @@ pub struct TlsPaths {
     pub key: PathBuf,
 }
 
-/// Why TLS cannot be served.
+/// Error from loading the TLS certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file is no PEM, or not what it is to be.
+    /// A file is not valid PEM, or has the wrong content.
     #[error("{key} = {:?} cannot be used: {reason}", redact_path(path))]
     File {
-        /// The configuration's key.
+        /// Name of the setting.
         key: &'static str,
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Description of the problem.
         reason: String,
     },
-    /// The certificate is of another version of X.509 than 3.
+    /// The certificate's X.509 version is not 3.
     #[error("tls.cert is an X.509 certificate of version {0}, and TLS takes version 3 alone")]
     Version(u32),
-    /// The key is of no supported type; the size is that of the certificate's RSA key.
+    /// The key type is unsupported. Holds the size of the certificate's RSA key in bits, if it has
+    /// one.
     #[error(
         "tls.key is damaged or of an unsupported type{}: supported are RSA of 2048 to 4096 bits, P-256, \
          P-384 and Ed25519. `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256` makes one, \
@@ -62,7 +63,7 @@ pub enum TlsError {
         .0.map(|bits| format!(" (the certificate is for RSA of {bits} bits)")).unwrap_or_default()
     )]
     KeyType(Option<usize>),
-    /// The key is not that of the first certificate.
+    /// The key does not match the first certificate.
     #[error(
         "tls.cert and tls.key cannot be used together: the key is not that of the first certificate, \
          which must be the server's own. Compare `openssl x509 -noout -pubkey -in CERT` with `openssl \
@@ -74,29 +75,29 @@ pub enum TlsError {
     InvalidPair(#[from] rustls::Error),
 }
 
-/// When a certificate is valid, unix seconds.
+/// Validity period of a certificate, in Unix seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// The first second.
+    /// Start of the period, inclusive.
     pub not_before: i64,
-    /// The last second.
+    /// End of the period, inclusive.
     pub not_after: i64,
 }
 
 impl Validity {
-    /// Whether it has begun and has not ended.
+    /// Returns whether the certificate is valid at `now`.
     pub fn contains(self, now: i64) -> bool {
         (self.not_before..=self.not_after).contains(&now)
     }
 
-    /// Whether it ends soon: within a week, or the last twelfth of a short life. Its renewal has failed
-    /// for long by then.
+    /// Returns whether less than a week remains, or less than a twelfth of the lifetime if that is
+    /// shorter. By then, renewal must have been failing for a long time.
     pub fn expires_soon(self, now: i64) -> bool {
         const WEEK: i64 = 7 * 86_400;
         self.not_after - now < WEEK.min((self.not_after - self.not_before) / 12)
     }
 
-    /// That of a certificate.
+    /// Returns the validity period of `certificate`.
     pub fn from_certificate(certificate: &X509Certificate<'_>) -> Self {
         let validity = certificate.validity();
         Self {
@@ -106,21 +107,22 @@ impl Validity {
     }
 }
 
-/// A certificate that can be shown.
+/// A server certificate that is ready for TLS handshakes.
 #[derive(Clone)]
 pub struct ServerCert {
-    /// Accepts TLS with it.
+    /// TLS acceptor that presents this certificate.
     pub acceptor: TlsAcceptor,
-    /// When it is valid; `None` if there is none yet, or if that cannot be read.
+    /// Validity period. `None` if there is no certificate yet, or it could not be parsed.
     pub validity: Option<Validity>,
-    /// A name or an address that it is for, if it was read from files and says so.
+    /// A host name or IP address that the certificate covers. Only set for certificates from files.
     pub name: Option<String>,
-    /// The files it was read from.
+    /// Stamps of the files that it was loaded from, for detecting renewals.
     pub file_stamps: FileStamps,
 }
 
 impl ServerCert {
-    /// What `answers` chooses for each client, of whom some speak another protocol than HTTP.
+    /// Creates an acceptor that lets `resolver` choose the certificate for each client, and that
+    /// offers the ALPN `protocol` in addition to HTTP/1.1.
     pub fn with_resolver(
         resolver: Arc<dyn ResolvesServerCert>,
         protocol: &[u8],
@@ -137,7 +139,7 @@ impl ServerCert {
     }
 }
 
-/// What clients speak, as TLS calls it.
+/// ALPN identifier of HTTP/1.1.
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 fn builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
@@ -146,7 +148,7 @@ fn builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Err
     Ok(builder.with_no_client_auth())
 }
 
-/// What a client goes by that knows servers by these authorities.
+/// Builds a TLS client configuration that trusts the CA certificates in `roots`.
 pub fn client_config(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions()?;
@@ -154,15 +156,15 @@ pub fn client_config(roots: RootCertStore) -> Result<ClientConfig, rustls::Error
     Ok(builder.with_no_client_auth())
 }
 
-/// What tells a renewed file from the one before, for certificate and key.
+/// Inode, size and modification time of the certificate and key files, for detecting changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileStamps([Option<(u64, u64, i64, i64)>; 2]);
 
 impl FileStamps {
-    /// Those of a certificate that is in no file.
+    /// Stamps of a certificate that does not come from files.
     const NONE: Self = Self([None; 2]);
 
-    /// The files as they are now.
+    /// Reads the current stamps of both files.
     pub fn read(tls: &TlsPaths) -> Self {
         let stamp = |path: &Path| {
             let metadata = std::fs::metadata(path).ok()?;
@@ -177,7 +179,7 @@ impl FileStamps {
     }
 }
 
-/// What operators see of the certificates that were shown.
+/// Counters of certificate renewals and failures.
 #[derive(Debug, Default)]
 pub struct CertificateMetrics {
     renewals: AtomicU64,
@@ -186,35 +188,36 @@ pub struct CertificateMetrics {
 }
 
 impl CertificateMetrics {
-    /// Another one is shown.
+    /// Records that a new certificate was installed.
     pub fn record_renewal(&self) {
         self.clear_unusable();
         self.renewals.fetch_add(1, Relaxed);
     }
 
-    /// Another one was there and cannot be shown.
+    /// Records that a new certificate was found but cannot be used.
     pub fn record_failure(&self) {
         self.failures.fetch_add(1, Relaxed);
         self.unusable.store(true, Relaxed);
     }
 
-    /// The files hold what is shown.
+    /// Records that the files match the installed certificate again.
     pub fn clear_unusable(&self) {
         self.unusable.store(false, Relaxed);
     }
 
-    /// Whether the files hold something that cannot be shown.
+    /// Returns whether the files currently hold an unusable certificate or key.
     pub fn is_unusable(&self) -> bool {
         self.unusable.load(Relaxed)
     }
 
-    /// How many were shown since the start, the first included, and how many could not be.
+    /// Returns the number of certificates installed since startup, including the first, and the
+    /// number of failures.
     pub fn counts(&self) -> (u64, u64) {
         (self.renewals.load(Relaxed), self.failures.load(Relaxed))
     }
 }
 
-/// The authorities that a PEM file names.
+/// Loads the CA certificates in a PEM file into a root store.
 pub fn load_root_store(file: &Path) -> Result<RootCertStore, String> {
     let found = pem::read(file).and_then(|text| pem::certificates(&text));
     let found = found.map_err(|error| error.to_string())?;
@@ -226,10 +229,10 @@ pub fn load_root_store(file: &Path) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-/// Reads the configured certificate; `None` if there is none.
+/// Loads the configured certificate and key. Returns `None` if TLS is not configured.
 pub fn acceptor(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, TlsError> {
     let Some(tls) = tls else { return Ok(None) };
-    // Before they are read: a change in between shall be seen as one.
+    // Take the stamps before reading, so that a concurrent change is detected later.
     let file_stamps = FileStamps::read(tls);
     let file = |key, path: &Path, error: PemError| TlsError::File {
         key,
@@ -247,7 +250,7 @@ pub fn acceptor(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, TlsError> 
             Ok(PublicKey::RSA(key)) => Some(key.key_size()),
             _ => None,
         });
-    // One that this parser cannot read may still do.
+    // rustls may still accept a certificate that this parser cannot read.
     let leaf = leaf.ok().map(|(_, leaf)| {
         (
             leaf.version,
@@ -280,7 +283,8 @@ pub fn acceptor(tls: Option<&TlsPaths>) -> Result<Option<ServerCert>, TlsError> 
     }))
 }
 
-/// A name that a certificate is for, else an address. Of all names below a domain it gives one.
+/// Returns a DNS name that the certificate covers, or else an IP address. A wildcard is replaced
+/// with a concrete label.
 fn subject_alt_name(certificate: &X509Certificate<'_>) -> Option<String> {
     let names = certificate.subject_alternative_name().ok()??;
     let names = || names.value.general_names.iter();

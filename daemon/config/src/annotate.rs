@@ -1,10 +1,10 @@
-//! The whole configuration written out with its reasons, as `tidings config` prints it.
+//! Renders the default configuration as commented TOML, for `tidings config`.
 
 use super::channels::{CHANNEL_KEYS, ChannelBuilder, NAMESPACE_KEYS, PARAM_KEYS};
 use super::keys::{ConfigKey, SECTIONS};
 use super::{Channel, Class, Config, Hook, Param, Snapshot, Stored, Stream};
 
-/// The widest line of a comment.
+/// Column at which comments are wrapped.
 const MAX_COMMENT_WIDTH: usize = 96;
 
 const FILE_INTRO: &str = "\
@@ -41,10 +41,10 @@ each.";
 const PARAMS_HELP: &str = "\
 What a client may supply for {VARIABLE}; for what is not said here,";
 
-/// A configuration file with every setting at its default, and why it exists.
+/// Returns a configuration file that documents every setting and sets it to its default.
 pub fn annotated_defaults() -> String {
     let mut config = Config::default();
-    // Written as it is read: empty means the host's name.
+    // An empty name means "use the host name", which keeps the output machine-independent.
     config.node.name.clear();
 
     let mut out = TomlWriter::default();
@@ -110,7 +110,7 @@ impl TomlWriter {
         }
     }
 
-    /// The keys of tables of which there is none by default.
+    /// Documents `keys` in comments only, for tables that are absent by default.
     fn document_keys<T>(&mut self, indent: &str, keys: &[ConfigKey<T>]) {
         for key in keys {
             self.comment(&format!("{indent}{}: {}", key.name, key.help));
@@ -129,7 +129,7 @@ impl TomlWriter {
         self.text.push('\n');
     }
 
-    /// Wraps `text`; further lines are indented as the first one is.
+    /// Writes `text` as a wrapped comment. Continuation lines keep the first line's indentation.
     fn comment(&mut self, text: &str) {
         let indent = &text[..text.len() - text.trim_start().len()];
         let mut line = format!("#{indent}");
@@ -185,7 +185,7 @@ mod tests {
         }
         assert_eq!(table.len(), SECTIONS.len() + 1, "sections and channels");
         let watchlist = &table["channels"]["watchlist"];
-        // Of what it could say of its own, but what is said for all is good for it.
+        // Per-channel retention overrides are omitted unless they are set.
         let optional = ["window", "max_entries", "max_bytes"];
         for key in &CHANNEL_KEYS {
             let is_present = watchlist.get(key.name).is_some();

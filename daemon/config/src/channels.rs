@@ -1,4 +1,4 @@
-//! `[[namespaces]]` and `[channels.*]`: tables whose names the operator chooses.
+//! Settings of `[[namespaces]]` and `[channels.*]`, the tables with user-chosen names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::{
     Channel, Class, Namespace, Param, Retention, RoomTemplate, Snapshot, Stored, USER_VARIABLE,
 };
 
-/// A channel while it is read: what was said, before what follows from it.
+/// A channel's settings as written, before validation and before defaults are filled in.
 #[derive(Clone)]
 pub(super) struct ChannelBuilder {
     rooms: Vec<RoomTemplate>,
@@ -25,7 +25,7 @@ pub(super) struct ChannelBuilder {
     pub(super) stored: Option<Stored>,
 }
 
-/// The settings of one `[[namespaces]]`.
+/// Keys of a `[[namespaces]]` entry.
 pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
     key!(
         value_type::NAMESPACE,
@@ -40,7 +40,7 @@ pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
     ),
 ];
 
-/// A [`Key`] of what a channel need not say, shown as `$default` then.
+/// Builds a [`ConfigKey`] for an optional channel setting, displayed as `$default` when unset.
 macro_rules! maybe {
     (@ $name:ident) => { stringify!($name) };
     (@ $table:ident.$name:ident) => { stringify!($name) };
@@ -60,7 +60,7 @@ macro_rules! maybe {
     };
 }
 
-/// The settings of one `[channels.NAME]`; `params` stands beside them.
+/// Keys of a `[channels.NAME]` table. `params`, `snapshot` and `stored` are parsed separately.
 pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
     key!(
         value_type::ROOMS,
@@ -111,7 +111,7 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
     ),
 ];
 
-/// The settings of one `params.VARIABLE`.
+/// Keys of a `params.VARIABLE` table.
 pub(super) const PARAM_KEYS: [ConfigKey<Param>; 3] = [
     key!(
         value_type::CHARS,
@@ -169,7 +169,7 @@ impl From<&Channel> for ChannelBuilder {
 }
 
 impl ChannelBuilder {
-    /// The channel, once `name`'s own contradictions are reported.
+    /// Validates the settings of channel `name`, adding any errors to `problems`, and builds it.
     pub(super) fn build(mut self, name: &str, problems: &mut Problems) -> Channel {
         self.check_rooms(name, problems);
         self.check_interval(name, problems);
@@ -204,14 +204,14 @@ impl ChannelBuilder {
         }
     }
 
-    /// The variable that is meant by a name in lower case, as the environment's names are read.
+    /// Maps a lower-cased name from an environment variable to the room variable it refers to.
     pub(super) fn resolve_variable_name(&self, lowered: &str) -> String {
         let mut names = self.rooms.iter().flat_map(RoomTemplate::client_variables);
         let found = names.find(|name| name.to_ascii_lowercase() == lowered);
         found.unwrap_or(lowered).to_owned()
     }
 
-    /// The variables of its rooms that clients supply.
+    /// Returns the room variables that clients supply, which is all but `{user}`.
     pub(super) fn client_variables(&self) -> BTreeSet<&str> {
         let rooms = self.rooms.iter();
         rooms.flat_map(RoomTemplate::client_variables).collect()
@@ -243,7 +243,7 @@ impl ChannelBuilder {
         );
     }
 
-    /// What does not keep anything has nothing to say of how much.
+    /// Rejects retention settings on a channel that is not recoverable.
     fn check_retention(&self, name: &str, problems: &mut Problems) {
         if self.class == Class::Recoverable {
             return;
@@ -263,7 +263,8 @@ impl ChannelBuilder {
         }
     }
 
-    /// Of who came and who went, only the last would be left.
+    /// Rejects presence on a conflated channel: conflation would drop all but the last join or
+    /// leave.
     fn check_presence(&self, name: &str, problems: &mut Problems) {
         if self.presence && self.class == Class::Conflated {
             let message = "a channel of class \"conflated\" keeps its newest event only, and cannot \
@@ -274,7 +275,7 @@ impl ChannelBuilder {
         }
     }
 
-    /// Whether one of the settings of what is kept was given.
+    /// Returns whether `key` is a retention setting and was set explicitly.
     pub(super) fn has_retention_setting(&self, key: &str) -> bool {
         match key {
             "window" => self.keeps.window.is_some(),
@@ -319,20 +320,20 @@ impl ChannelBuilder {
 }
 
 impl Class {
-    /// The classes as the configuration names them, in their order.
+    /// Configuration names of the classes, in declaration order.
     pub(super) const NAMES: [(&str, Self); 3] = [
         ("live", Self::Live),
         ("conflated", Self::Conflated),
         ("recoverable", Self::Recoverable),
     ];
 
-    /// What the configuration calls it.
+    /// Returns the name of this class in the configuration.
     pub fn name(self) -> &'static str {
         Self::NAMES[self as usize].0
     }
 }
 
-/// Whether `name` can be a channel's: it becomes part of an event's name and of a TOML key.
+/// Returns whether `name` is a valid channel name. It is used in event names and as a TOML key.
 pub(super) fn is_channel_name(name: &str) -> bool {
     (1..=64).contains(&name.len())
         && name

@@ -1,4 +1,4 @@
-//! What is wrong only in combination.
+//! Validation of settings that are valid individually but conflict with each other.
 
 mod channels;
 
@@ -11,10 +11,10 @@ use tidings_storage::mongo::{UNAVAILABLE_REASON, parse_uri, tls_files, uri_warni
 use super::{Channel, Config, problem::Problems, value_type, warnings::is_loopback};
 use crate::tls;
 
-/// The longest path that a Unix socket can have on Linux.
+/// Maximum length of a Unix socket path on Linux.
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
-/// Reports each combination that would be unsafe or cannot work.
+/// Reports every combination of settings that is unsafe or cannot work.
 pub(super) fn check_conflicts(config: &Config, problems: &mut Problems) {
     check_data_dir(config, problems);
     check_listeners(config, problems);
@@ -237,7 +237,8 @@ fn check_mongodb(config: &Config, problems: &mut Problems) {
         .into_iter()
         .zip(tls_files(uri.expose()));
     for (option, path) in files.filter_map(|(option, path)| Some((option, path?))) {
-        // The driver reads them at its first use, so they may come after the start.
+        // Only a warning: the driver opens these files on first use, so they may appear after
+        // startup.
         if let Err(error) = pem::check_strictly(&path, option != "tlsCAFile") {
             problems.warn(format!("mongodb.uri: {option} cannot be used: {error}"));
         }
@@ -269,7 +270,7 @@ fn check_admin_ui(config: &Config, problems: &mut Problems) {
     }
 }
 
-/// Whether the name can stand in a certificate.
+/// Returns whether `name` is a host name that is valid in a certificate.
 fn is_host_name(name: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())

@@ -1,20 +1,20 @@
-//! The header in which proxies name the client.
+//! The `http.client_ip_header` setting.
 
 use std::fmt;
 
 use hyper::header::HeaderName;
 
-/// In which header trusted proxies name the client.
+/// Header from which the client's IP address is read when a request comes from a trusted proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientIpHeader {
-    /// In whichever of the usual ones is there.
+    /// Use whichever of the common forwarding headers is present.
     Auto,
-    /// In this one alone.
+    /// Use only this header.
     Named(HeaderName),
 }
 
 impl ClientIpHeader {
-    /// Reads `auto`, or a header's name.
+    /// Parses `auto` or a header name.
     pub fn parse(text: &str) -> Option<Self> {
         if text == "auto" {
             return Some(Self::Auto);

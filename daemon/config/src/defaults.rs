@@ -1,4 +1,4 @@
-//! What holds where the operator says nothing.
+//! Default configuration, including the built-in trading channels.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use super::{
     SharedSession, Snapshot, SortField, Stored,
 };
 
-/// Least time between two quotes of a symbol, and between two values of any conflated room
-/// whose channel names no interval.
+/// Minimum time between two values of a conflated room whose channel sets no `interval`, including
+/// the built-in quote rooms.
 pub(super) const DEFAULT_CONFLATION_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The namespace that clients join if they name none.
+/// Namespace that clients connect to when they specify none.
 pub(super) const MAIN_NAMESPACE: &str = "/";
 
 impl Default for Config {
@@ -48,7 +48,7 @@ impl Default for Config {
     }
 }
 
-/// The name the machine goes by.
+/// Returns the machine's host name, or `tidings` if it is empty.
 pub(super) fn host_name() -> String {
     let name = rustix::system::uname()
         .nodename()
@@ -61,7 +61,7 @@ pub(super) fn host_name() -> String {
     }
 }
 
-/// The channels of a trading dashboard, offered where the operator names none.
+/// Returns the built-in trading dashboard channels, used when no channels are configured.
 pub(super) fn trading_profile() -> BTreeMap<String, Channel> {
     let recoverable = |room| channel(room, Class::Recoverable);
     let symbol = Param {
@@ -95,7 +95,7 @@ fn channel(room: &str, class: Class) -> Channel {
     }
 }
 
-/// What the channels of a trading dashboard have of MongoDB where that is configured.
+/// Adds the default MongoDB snapshots and stored lists to the built-in channels that have none.
 pub(super) fn add_profile_mongodb_defaults(
     channels: &mut BTreeMap<String, Channel>,
     join_watchlists: bool,
@@ -107,7 +107,7 @@ pub(super) fn add_profile_mongodb_defaults(
     }
 }
 
-/// What subscribers of a profile's channel are answered with.
+/// Returns the default snapshot query of a built-in channel.
 pub(super) fn profile_snapshot(channel: &str) -> Option<Snapshot> {
     let newest_first = SortField {
         field: "_id".into(),
@@ -127,7 +127,7 @@ pub(super) fn profile_snapshot(channel: &str) -> Option<Snapshot> {
     }
 }
 
-/// Where the values stand that users of a profile's channel have chosen.
+/// Returns the default stored subscription list of a built-in channel.
 pub(super) fn profile_stored(channel: &str, at_connect: bool) -> Option<Stored> {
     (channel == "watchlist").then(|| Stored {
         collection: "watchlists".into(),

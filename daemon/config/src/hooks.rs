@@ -1,4 +1,4 @@
-//! `[[hooks]]`: URLs of an application that are told of clients, and answer their events.
+//! Settings of `[[hooks]]`: application URLs that receive client events and reply to them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,41 +10,46 @@ use super::value_type;
 use super::{Config, Secret, Url};
 use crate::tls;
 
-/// What an event is called by which a subscription is asked about.
+/// Prefix of the event that asks a hook to authorize a subscription.
 const SUBSCRIBE_PREFIX: &str = "subscribe:";
 
-/// Events that are told of without a client's having sent one.
+/// Events that the node generates itself rather than receives from a client.
 const LIFECYCLE_EVENTS: [&str; 2] = ["connect", "disconnect"];
 
 settings! {
-    /// A URL, and what is sent there.
+    /// A webhook: an application URL and the events that are sent to it.
     Hook {
-        // It may have a password in it, which is why it is refused.
-        /// Where the application is told, by POST requests.
+        // Marked secret because a rejected URL may contain a password.
+        /// URL to which events are sent as POST requests.
         url: Url = Url::default(), URL, secret;
-        /// "connect", "disconnect", "subscribe:NAME" (may a client?), "snapshot:NAME" (what it gets first), and
-        /// events that clients send. A * at the end stands for any text; of the four it means those only that are
-        /// named before it.
+        /// Events to send: "connect", "disconnect", "subscribe:NAME" (authorizes a subscription),
+        /// "snapshot:NAME" (provides its initial data) and any event that clients emit. A
+        /// trailing * is a wildcard. It never matches "connect" or "disconnect", and matches
+        /// subscriptions and snapshots only after their full prefix, as in "subscribe:*".
         events: Vec<String> = Vec::new(), EVENTS;
-        /// The clients' namespace.
+        /// Namespace whose events are sent.
         namespace: String = MAIN_NAMESPACE.into(), NAMESPACE;
-        /// Signs the requests, so that the application knows who sends them. Needed, here or in a file.
+        /// Secret used to sign requests, so that the application can verify their origin. Either
+        /// this or secret_file is required.
         secret: Option<Secret> = None, OPTIONAL_SECRET, secret;
-        /// A file with that secret.
+        /// File that contains the signing secret.
         secret_file: Option<PathBuf> = None, OPTIONAL_FILE;
-        /// Whether an event of a client waits until the one before it is answered.
+        /// Whether a client's events are sent one at a time, each after the response to the
+        /// previous one.
         ordered: bool = true, BOOLEAN;
-        /// How long the application may take for one event, repeats included.
+        /// Time limit for delivering one event, including retries.
         timeout: Duration = Duration::from_secs(3), DURATION;
-        /// PEM file of the authorities by which the application's server is known, if they are private; else those
-        /// that browsers trust.
+        /// PEM file with the CA certificates used to verify the application's server. Defaults to
+        /// the public root certificates.
         ca: Option<PathBuf> = None, OPTIONAL_FILE;
     }
 }
 
 impl Hook {
-    /// Whether an event is sent there. Notices, subscriptions and snapshots must be meant: who wants all
-    /// events of clients does not want to be asked whether they may subscribe.
+    /// Returns whether `event` is sent to this hook.
+    ///
+    /// Lifecycle, subscription and snapshot events must be listed explicitly: a hook for all client
+    /// events (`*`) should not be asked to authorize subscriptions.
     pub fn matches_event(&self, event: &str) -> bool {
         let kind = [SUBSCRIBE_PREFIX, "snapshot:"];
         let kind = kind.into_iter().find(|kind| event.starts_with(kind));
@@ -61,7 +66,7 @@ impl Hook {
     }
 }
 
-/// What hooks are to hear of that never happens.
+/// Returns a warning for each configured hook event that can never fire.
 pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
     let is_channel = |namespace: &str, name: &str| {
         let channel = config.channels.get(name);
@@ -86,7 +91,7 @@ pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
     })
 }
 
-/// Reports hooks that cannot be.
+/// Validates the `[[hooks]]` entries.
 pub(super) fn check(config: &Config, problems: &mut Problems) {
     for (at, hook) in config.hooks.iter().enumerate() {
         let quoted = |text: &str| format!("{text:?}");

@@ -1,4 +1,4 @@
-//! The cluster's key as a setting: a path, or the key itself.
+//! The `cluster.key` setting, which is either a file path or the key itself.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,18 +8,20 @@ use tidings_cluster::ClusterKey;
 
 use super::Secret;
 
-/// Where the cluster's key comes from. Prints nothing that may be a key.
+/// Source of the cluster key. `Display` and `Debug` redact anything that may be a key.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeySource {
-    /// A file that holds it.
+    /// Path of a key file.
     File(PathBuf),
-    /// The setting itself.
+    /// Key given directly in the setting.
     Inline(Secret),
 }
 
 impl KeySource {
-    /// Tells a key from a path. A mistyped path must never become a key that can be guessed, so a
-    /// secret with a slash counts only with the padding of base64.
+    /// Decides whether `text` is a key or a path.
+    ///
+    /// A mistyped path must never become a guessable key, so a secret that contains a slash counts
+    /// as a key only if it ends in base64 padding.
     pub(super) fn new(text: &str) -> Self {
         let is_not_path = |secret: &&str| !secret.contains('/') || secret.ends_with('=');
         let is_secret =
@@ -31,7 +33,7 @@ impl KeySource {
         }
     }
 
-    /// Reads the key, or says why it cannot be used.
+    /// Loads and parses the key. The error is a message for the operator.
     pub fn read(&self) -> Result<ClusterKey, String> {
         let key = match self {
             Self::Inline(text) => ClusterKey::parse(text.expose()),

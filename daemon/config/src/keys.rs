@@ -1,5 +1,7 @@
-//! The table of all settings, each declared once: its reason, name, type, default and kind. Its struct, and how it is
-//! read, shown and documented, follow from that.
+//! Declarations of all settings.
+//!
+//! Each setting is declared once, with its help text, name, type, default and value type. The
+//! struct, the parser and the output of `tidings config` are generated from that declaration.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -21,22 +23,22 @@ use super::{
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// A setting of a `T`.
+/// Descriptor of one setting of a `T`: how to parse, display, compare and document it.
 pub(super) struct ConfigKey<T: 'static> {
     pub(super) name: &'static str,
-    /// What it is for, in one or two sentences.
+    /// Help text, printed by `tidings config`.
     pub(super) help: &'static str,
-    /// What is allowed, as the end of "must be …".
+    /// Description of the valid values, worded to follow "must be".
     pub(super) allowed: &'static str,
     pub(super) set: fn(&mut T, RawSetting<'_>) -> Result<(), InvalidValue>,
     pub(super) show: fn(&T) -> Value,
-    /// Whether two have different values, also where they are shown alike, as secrets are.
+    /// Compares the actual values, which may differ even when both are displayed redacted.
     pub(super) differs: fn(&T, &T) -> bool,
-    /// Its value must not be seen.
+    /// Whether the value must be redacted in errors.
     pub(super) secret: bool,
 }
 
-/// A table of the file that holds plain settings.
+/// A top-level TOML table of plain settings.
 pub(super) struct Section {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
@@ -46,20 +48,20 @@ pub(super) struct Section {
 /// Declares tables of settings:
 ///
 /// ```text
-/// /// What the table is for.
+/// Help text of the table.
 /// section: Struct {
-///     /// What the setting is for.
+/// Help text of the setting.
 ///     name: Type = DEFAULT, KIND;
-///     /// One whose value must not be seen.
+/// A setting whose value is redacted.
 ///     other: Type = DEFAULT, KIND, secret;
 /// } and {
-///     /// A field that is read elsewhere.
+/// A field that is parsed elsewhere.
 ///     more: Type = DEFAULT;
 /// }
 /// ```
 ///
-/// A section is a field of [`Config`] and has a `SECTION`. Without its name, it is a table of which there may be many,
-/// with `KEYS`.
+/// With `section:`, the struct is a field of [`Config`] and gets a `SECTION` constant. Without it,
+/// the struct is an entry of a repeatable table and gets a `COUNTER_KEYS` constant.
 macro_rules! settings {
     ($(
         $(#[doc = $why:tt])+
@@ -86,7 +88,7 @@ macro_rules! settings {
 }
 pub(super) use settings;
 
-/// The struct of a table, and its defaults.
+/// Generates the struct of a settings table and its `Default` implementation.
 macro_rules! table {
     (
         $(#[doc = $about:tt])+
@@ -100,7 +102,7 @@ macro_rules! table {
     ) => {
         $(#[doc = $about])+
         #[derive(Clone, Debug, PartialEq)]
-        // What stands in brackets there is a table of the file, no link.
+        // Brackets in the help texts denote TOML tables, not links.
         #[allow(rustdoc::broken_intra_doc_links)]
         pub struct $table {
             $($(#[doc = $why])+ pub $name: $type,)*
@@ -116,7 +118,7 @@ macro_rules! table {
 }
 pub(super) use table;
 
-/// The keys of a table that stands at `$at` in what they change.
+/// Generates the key descriptors of a table. `$at` is the table's field path in the target struct.
 macro_rules! keys {
     ($at:tt $(
         $(#[doc = $why:tt])+
@@ -129,7 +131,7 @@ macro_rules! keys {
 }
 pub(super) use keys;
 
-/// Writes a [`Key`] for a field, with the field's name: `key!(kind, field, why)`.
+/// Builds a [`ConfigKey`] named after the field it sets: `key!(kind, field, help)`.
 macro_rules! key {
     (@) => { false };
     (@ secret) => { true };
@@ -153,7 +155,7 @@ macro_rules! key {
 }
 pub(super) use key;
 
-/// The two files of `[tls]` stand in an `Option`: naming one of them makes the pair.
+/// Builds a key of `[tls]`. `Config::tls` is an `Option`, which setting either key populates.
 macro_rules! tls_key {
     ($name:ident, $why:literal) => {
         ConfigKey {
@@ -185,7 +187,7 @@ const TLS_SECTION: Section = Section {
     ],
 };
 
-/// All sections but `[[namespaces]]` and `[channels.*]`, in the order in which people meet them.
+/// All sections except the repeatable tables, in the order in which `tidings config` prints them.
 pub(super) const SECTIONS: [Section; 16] = [
     Node::SECTION,
     Listen::SECTION,
@@ -206,268 +208,305 @@ pub(super) const SECTIONS: [Section; 16] = [
 ];
 
 settings! {
-    /// This node.
+    /// Identity, storage and threads of this node.
     node: Node {
-        /// Tells nodes apart in logs and metrics. In a cluster it is a host name that no other live node has.
+        /// Name of this node in logs and metrics. In a cluster it must be a valid host name and
+        /// unique among the running nodes.
         name: String = host_name(), HOST_NAME;
-        /// Holds the store (sessions, users, history) and the socket that `tidings user` and its like talk to. Where
-        /// there is no such folder, ordinary users have ~/.local/share/tidings instead.
+        /// Directory for the store (sessions, users, event history) and for the admin socket that
+        /// commands such as `tidings user` connect to. If the default directory does not exist,
+        /// non-root users get ~/.local/share/tidings instead.
         data_dir: PathBuf = PathBuf::from("/var/lib/tidings"), DIR;
-        /// Threads that carry connections, at most 64; 0 is one per core.
+        /// Number of threads that serve client connections, at most 64. 0 means one per CPU core.
         shards: usize = 0, COUNT;
     }
 
-    /// Where the node listens.
+    /// Network listeners.
     listen: Listen {
-        /// Clients connect here: Socket.IO, login and health. PORT=… in the environment sets the port alone.
+        /// Address for clients: Socket.IO, login and health checks. The environment variable PORT
+        /// overrides only the port.
         public: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 8080)), ADDRESS;
-        /// Backends and operators: HTTP API and metrics. Beyond loopback it needs [tls], [acme] or insecure_private.
+        /// Address for backends and operators: HTTP API and metrics. A non-loopback address
+        /// requires [tls], [acme] or insecure_private.
         private: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 8081)), ADDRESS;
-        /// Programs that emit through Redis today go on here: REDIS_URL leads to it, with an API key as the password.
+        /// Address of the Redis-compatible port for existing Socket.IO Redis emitters. Point their
+        /// REDIS_URL at it, with an API key as the password.
         redis: Option<SocketAddr> = None, OPTIONAL_ADDRESS;
-        /// WebTransport, over UDP: for browsers on mobile networks. They look for it at the port by which they reach the
-        /// public listener. It needs [tls] or [acme].
+        /// UDP address for WebTransport, which suits browsers on mobile networks. Browsers expect
+        /// it on the same port number at which they reach the public listener. Requires [tls] or
+        /// [acme].
         quic: Option<SocketAddr> = None, OPTIONAL_ADDRESS;
-        /// Where Socket.IO lives on the public listener; the clients' default is the same.
+        /// URL path of Socket.IO on the public listener. The default matches that of the client
+        /// libraries.
         path: String = "/socket.io/".into(), URL_PATH;
-        /// An installed socket.io-client/dist folder, to be served as /socket.io/socket.io.js and so on.
+        /// The dist directory of an installed socket.io-client package. Its files are served as
+        /// /socket.io/socket.io.js and so on.
         client_dir: Option<PathBuf> = None, OPTIONAL_DIR;
-        /// Permits API keys to travel in the clear: listen.private beyond loopback without [tls], and listen.redis
-        /// beyond loopback.
+        /// Allow API keys to be sent unencrypted over the network: permits a non-loopback
+        /// listen.private without TLS, and a non-loopback listen.redis.
         insecure_private: bool = false, BOOLEAN;
     }
 
-    /// A certificate that the node gets from a CA such as Let's Encrypt, and renews: instead of [tls], for a node
-    /// that its domain leads to.
+    /// Automatic certificates from an ACME certificate authority (CA) such as Let's Encrypt,
+    /// including renewal. An alternative to [tls] for a node that its domain points to directly.
     acme: Acme {
-        /// The names that clients reach this node by. The CA looks for it at port 443 of each. Without any, no
-        /// certificate is asked for.
+        /// Domain names to obtain a certificate for. The CA must be able to reach this node on port
+        /// 443 of each. An empty list disables ACME.
         domains: Vec<String> = Vec::new(), DOMAINS;
-        /// Mail addresses that the CA may write to about the account.
+        /// Email addresses at which the CA may contact you about the account.
         contact: Vec<String> = Vec::new(), CONTACT;
-        /// The CA's ACME directory; the default is Let's Encrypt. Try things out with its staging directory, whose
-        /// limits are wide.
+        /// URL of the CA's ACME directory; the default is Let's Encrypt. For testing, use its
+        /// staging directory, which has much higher rate limits.
         directory: Url = Url::new("https://acme-v02.api.letsencrypt.org/directory"), HTTPS_URL;
-        /// You have read the CA's terms and agree to them. Needed with domains.
+        /// Confirms that you have read and accept the CA's terms of service. Required if domains is
+        /// set.
         terms_agreed: bool = false, BOOLEAN;
-        /// PEM file of the authorities by which the CA's own server is known, if it is a private CA; else those that
-        /// browsers trust.
+        /// PEM file with the CA certificates used to verify the ACME server, for a private CA.
+        /// Defaults to the public root certificates.
         ca: Option<PathBuf> = None, OPTIONAL_FILE;
-        /// Key identifier of an external account binding, which some CAs give to their customers.
+        /// Key identifier for external account binding (EAB), which some CAs issue to their
+        /// customers.
         eab_kid: String = String::new(), OPTIONAL_NAME;
-        /// The HMAC key that goes with it, as the CA writes it, in base64.
+        /// HMAC key for external account binding, in base64 as provided by the CA.
         eab_hmac_key: Option<Secret> = None, OPTIONAL_SECRET, secret;
     }
 
-    /// Whom to trust about where a request comes from.
+    /// Allowed origins and trusted proxies.
     http: Http {
-        /// Pages that may connect although another host served them. The same host, and a client that names no
-        /// origin, always may. "null" and "file://" are pages from a disk, "null" also frames in a sandbox. "*" lets
-        /// in every page, with its visitor's cookie.
+        /// Origins of web pages that may connect cross-origin. Pages from the same host and clients
+        /// that send no Origin header are always allowed. "null" and "file://" match pages loaded
+        /// from disk; "null" also matches sandboxed frames. "*" lets any web page connect with its
+        /// visitor's cookie.
         origins: Vec<Origin> = Vec::new(), ORIGINS;
-        /// Proxies whose headers name the client: X-Forwarded-For, Forwarded or X-Real-IP. From anyone else they are
-        /// ignored.
+        /// Proxies that are trusted to report the client's address in X-Forwarded-For, Forwarded or
+        /// X-Real-IP. These headers are ignored on connections from other addresses.
         trusted_proxies: Vec<IpNet> = Vec::new(), NETWORKS;
-        /// The one header in which these proxies name the client. "auto" takes whichever is there; if several name
-        /// different clients, none is believed.
+        /// Header in which trusted proxies report the client's address. "auto" uses whichever is
+        /// present, and trusts none of them if they disagree.
         client_ip_header: ClientIpHeader = ClientIpHeader::Auto, CLIENT_IP_HEADER;
-        /// Whether these proxies pass TCP through and name the client by the PROXY protocol, version 1 or 2, before
-        /// its first byte. Each must, then.
+        /// Whether trusted proxies forward raw TCP and report the client's address with the PROXY
+        /// protocol (version 1 or 2). If enabled, every connection from a trusted proxy must start
+        /// with that header.
         proxy_protocol: bool = false, BOOLEAN;
     }
 
-    /// How clients prove who they are.
+    /// Client authentication.
     auth: Auth {
-        /// "session": each client needs a valid session. "backend": in linked namespaces the server alone decides;
-        /// others are as with "session". "auto": "backend" where no [[namespaces]] are named, else "session". "none":
-        /// anyone may connect, and is who they say they are.
+        /// How clients are authenticated. "session": every client needs a valid session. "backend":
+        /// the linked Socket.IO server authenticates clients of linked namespaces, and other
+        /// namespaces need a session. "auto": "backend" if no [[namespaces]] are configured,
+        /// otherwise "session". "none": no authentication, so any client can claim to be any user.
         mode: AuthMode = AuthMode::Auto, AUTH_MODE;
-        /// The cookie that carries a signed session id; express-session's default is the same.
+        /// Name of the cookie that holds the signed session id. The default matches
+        /// express-session.
         cookie: String = "connect.sid".into(), COOKIE;
-        /// Keys of the cookie's signature: the first signs, all verify, so put a new one first to rotate.
-        /// SESSION_SECRET=… in the environment adds one. Without any, the node makes one and keeps it.
+        /// Secrets for signing session cookies. The first one signs and all of them verify, so to
+        /// rotate, put the new secret first. The environment variable SESSION_SECRET appends one.
+        /// If the list is empty, the node generates a secret and stores it.
         secrets: Vec<Secret> = Vec::new(), SECRETS, secret;
-        /// A connection that has not joined a namespace by then is closed.
+        /// Time a new connection has to join a namespace before it is closed.
         connect_timeout: Duration = Duration::from_secs(10), DURATION;
-        /// How long a login lasts, unless its creator says otherwise.
+        /// Lifetime of a session, unless a different one is given when it is created.
         session_ttl: Duration = Duration::from_secs(24 * 60 * 60), DURATION;
-        /// One API key with all scopes, beside those that `tidings key` makes. Better given as TIDINGS_API_KEY=… than
-        /// written here.
+        /// An API key with all scopes, in addition to those created with `tidings key`. Prefer the
+        /// environment variable TIDINGS_API_KEY to writing it in this file.
         api_key: Option<Secret> = None, OPTIONAL_SECRET, secret;
     }
 
-    /// What one user, address or connection may use up.
+    /// Rate and size limits.
     limits: Limits {
-        /// Events from all of a user's sockets, in a sliding window.
+        /// Maximum events per minute from all of a user's sockets, counted in a sliding window.
         events_per_minute_per_user: u32 = 100, LIMIT;
-        /// Events that a client sends to its linked server; those that a channel answers do not count. One that sends
-        /// more is read more slowly, and nothing of it is lost.
+        /// Maximum events per second that a socket sends to its linked server, not counting events
+        /// that a channel handles. A faster client is throttled by backpressure; no event is
+        /// dropped.
         events_per_second_per_socket: u32 = 0, LIMIT;
-        /// New connections from one address (IPv6: one /64 network). A client that recovers is not counted. "auto":
-        /// 10, and no limit where Socket.IO servers are linked, as many clients may be behind one address.
+        /// Maximum new connections per minute from one IP address (for IPv6, one /64 network).
+        /// Clients that recover a session are not counted. "auto" means 10, or no limit if
+        /// Socket.IO servers are linked, because many clients may share an address.
         connections_per_minute_per_ip: Option<u32> = None, LIMIT_OR_AUTO;
-        /// Distinct rooms that a user is subscribed to.
+        /// Maximum number of distinct rooms that a user can be subscribed to.
         subscriptions_per_user: u32 = 50, LIMIT;
-        /// Connections on this node; the file-descriptor limit may lower it.
+        /// Maximum number of connections to this node. The open file limit may impose a lower one.
         connections: usize = 100_000, CONNECTIONS;
-        /// One packet from a client, and the body of one poll; clients are told.
+        /// Maximum size of a packet from a client and of a polling request body. Advertised to
+        /// clients in the handshake.
         payload: usize = 1_000_000, SIZE;
-        /// Bytes that may wait for a client, at least `payload`. More may for a while, as long as it reads; else it
-        /// is closed.
+        /// Size of each client's send buffer; at least `payload`. It may be exceeded briefly while
+        /// the client keeps reading; otherwise the client is disconnected.
         outbox: usize = MIB, SIZE;
-        /// The head of an HTTP request.
+        /// Maximum size of an HTTP request's headers, including the request line.
         header: usize = 16 * KIB, HEADER_SIZE;
-        /// The body of a request to the API; of the NDJSON stream, one line.
+        /// Maximum size of an API request body, or of one line of an NDJSON stream.
         api_body: usize = 10_000_000, SIZE;
-        /// Attempts to log in from one address.
+        /// Maximum login attempts per minute from one IP address.
         logins_per_minute_per_ip: u32 = 10, LIMIT;
-        /// Attempts to log in as one user.
+        /// Maximum login attempts per minute for one user name.
         logins_per_minute_per_user: u32 = 5, LIMIT;
-        /// A socket is disconnected after this many times events_per_minute_per_user refused events of its user
-        /// within a minute.
+        /// Threshold for disconnecting abusive clients: a socket is disconnected once its user has
+        /// had abuse_windows times events_per_minute_per_user events rejected within a minute.
         abuse_windows: u32 = 3, LIMIT;
     }
 
-    /// Keeping connections alive.
+    /// Engine.IO heartbeats and transports.
     engine: Engine {
-        /// Time between two pings to a client. Shorter finds dead clients sooner, and costs traffic and batteries.
+        /// Interval between pings to a client. A shorter one detects dead clients sooner, but costs
+        /// traffic and battery life.
         ping_interval: Duration = Duration::from_secs(25), DURATION;
-        /// Time a client has to answer one; then it is gone.
+        /// Time a client has to reply to a ping before it is disconnected.
         ping_timeout: Duration = Duration::from_secs(20), DURATION;
-        /// Time a client has to finish its upgrade from polling to WebSocket.
+        /// Time a client has to complete the upgrade from polling to WebSocket.
         upgrade_timeout: Duration = Duration::from_secs(10), DURATION;
-        /// What clients may use. With WebSocket alone, a proxy that blocks it shuts clients out.
+        /// Transports that clients may use. Without "polling", clients behind a proxy that blocks
+        /// WebSocket cannot connect.
         transports: Transports = Transports { polling: true, websocket: true }, TRANSPORTS;
     }
 
-    /// What recoverable rooms keep for clients that come back.
+    /// Event history of recoverable rooms, replayed to clients that reconnect.
     recovery: Recovery {
-        /// A client back within this time misses nothing. "0s" keeps nothing: a client starts afresh.
+        /// A client that reconnects within this time receives all the events it missed. "0s"
+        /// disables recovery.
         window: Duration = Duration::from_secs(120), DURATION_OR_OFF;
-        /// Events kept per room; a client that missed more is told that it did.
+        /// Maximum number of events retained per room. A client that missed more is notified that
+        /// it was not recovered.
         entries_per_room: usize = 1_000, POSITIVE;
-        /// Memory for the history of all rooms; the oldest goes first.
+        /// Memory limit for the history of all rooms. The oldest events are evicted first.
         memory: usize = 64 * MIB, SIZE;
     }
 
-    /// Leaving after SIGTERM.
+    /// Graceful shutdown on SIGTERM.
     drain: Drain {
-        /// The longest time until exit. Keep it below the patience of whoever sends the signal (Kubernetes: 30 s).
+        /// Maximum time from the signal until exit. Keep it below the supervisor's grace period (30
+        /// s in Kubernetes).
         deadline: Duration = Duration::from_secs(25), DURATION;
-        /// Clients are told to move at random moments within this time, so that they do not all return at once. At
-        /// most the deadline.
+        /// Period over which clients are disconnected, at random times, so that they do not all
+        /// reconnect at once. Must not exceed the deadline.
         spread: Duration = Duration::from_secs(5), DURATION_OR_OFF;
     }
 
-    /// Socket.IO servers that are linked to this node; see [[namespaces]].
+    /// Socket.IO servers linked to this node; see also [[namespaces]].
     link: Link {
-        /// How long clients wait for such a server when there is none, or theirs was lost.
+        /// How long clients wait for a linked server when none is available or theirs has
+        /// disconnected.
         patience: Duration = Duration::from_secs(10), DURATION;
-        /// What clients' events may take up that wait for one; an eighth of it for one client. Who has more is not
-        /// read on until there is room.
+        /// Memory limit for client events queued for one linked server; a single client may use an
+        /// eighth of it. At the limit, the node stops reading from the client until there is space
+        /// (backpressure).
         queue: usize = 64 * MIB, SIZE;
     }
 
-    /// Several nodes that behave as one. All need the same key; nothing else must be told of a node that comes or
-    /// goes.
+    /// Clustering: several nodes that act as one. All nodes need the same key. Adding or removing a
+    /// node requires no changes on the others.
     cluster: Cluster {
-        /// The key that all nodes share: the file that `tidings cluster key` makes, its text, or a random secret.
-        /// Without it this node is alone.
+        /// Key shared by all nodes: the path of a file created by `tidings cluster key`, the
+        /// contents of that file, or a random secret. Without a key, the node runs standalone.
         key: Option<KeySource> = None, CLUSTER_KEY, secret;
-        /// The cluster's name. Nodes of a cluster of another name are refused.
+        /// Name of the cluster. Nodes with a different cluster name are rejected.
         name: String = "tidings".into(), NAME;
-        /// Other nodes connect here, over UDP. The default serves IPv4 and IPv6.
+        /// UDP address on which other nodes connect to this one. The default accepts IPv4 and IPv6.
         listen: SocketAddr = SocketAddr::from((Ipv6Addr::UNSPECIFIED, DEFAULT_PORT)), ADDRESS;
-        /// Where other nodes reach this one. By default the address of cluster.listen, else the one that leads to
-        /// the seeds, else that of a network interface.
+        /// Address at which other nodes reach this one. Defaults to the address of cluster.listen,
+        /// or else the local address that routes to the seeds, or else that of a network interface.
         advertise: Option<String> = None, OPTIONAL_HOST;
-        /// Some nodes to begin with; they tell of the others. A name may stand for many. Its own address does no
-        /// harm. A new node is not ready until it has met another.
+        /// Nodes to contact at startup; the others are discovered through them. A host name may
+        /// resolve to several nodes, and the list may include this node. A new node is not ready
+        /// until it has contacted another one.
         seeds: Vec<String> = Vec::new(), SEEDS;
-        /// How many nodes there are to be. A recoverable event counts as kept if more than half of them know who
-        /// holds it; nodes that are away count. More nodes may join and leave at any time.
+        /// Intended number of nodes. A recoverable event counts as committed once a majority of the
+        /// nodes, counting unreachable ones, knows which nodes store it. Additional nodes may join
+        /// and leave at any time.
         size: usize = 1, POSITIVE;
-        /// How long a dead node counts towards the majority if it has no replacement, or may hold the last copy of
-        /// some events. No node is removed if fewer than cluster.size would be left.
+        /// How long a dead node still counts towards the quorum if it has no replacement or may
+        /// hold the only copy of some events. A node is never removed if fewer than cluster.size
+        /// would remain.
         remove_after: Duration = Duration::from_secs(5 * 60), DURATION;
-        /// Whether emits to recoverable rooms get 503 without a majority, instead of `kept: false`.
+        /// Whether emits to recoverable rooms fail with 503 when there is no quorum, instead of
+        /// succeeding with `kept: false`.
         require_quorum: bool = false, BOOLEAN;
-        /// What may wait for one node that cannot keep up. Beyond it the oldest events for that node are dropped and
-        /// counted.
+        /// Size of the send queue to each other node. If a node cannot keep up, the oldest events
+        /// queued for it are dropped and counted.
         queue: usize = 16 * MIB, SIZE;
     }
 
-    /// The MongoDB in which an application keeps its logins and data. Without a connection string this node shares
-    /// nothing. MongoDB need not be there when the node starts.
+    /// The application's MongoDB, from which sessions and data are read. Disabled unless a
+    /// connection string is set. MongoDB does not have to be reachable when the node starts.
     mongodb: MongoDb {
-        /// Where it is, and as whom: hosts, user, TLS and any option of the driver. Better given as DATABASE_URL=… in
-        /// the environment, or by uri_file, than written here.
+        /// Connection string with hosts, credentials, TLS and any other driver options. Prefer the
+        /// environment variable DATABASE_URL or uri_file to writing it in this file.
         uri: Option<Secret> = None, OPTIONAL_URI, secret;
-        /// A file that holds the connection string, such as a mounted secret.
+        /// File that contains the connection string, such as a mounted secret.
         uri_file: Option<PathBuf> = None, OPTIONAL_FILE;
-        /// The database, if it is not the one that the connection string names.
+        /// Database name. Defaults to the one in the connection string.
         database: String = String::new(), DATABASE;
-        /// The collection of sessions, as connect-mongo writes it; its default is the same. "" shares no sessions.
+        /// Collection in which connect-mongo stores sessions; the default matches connect-mongo's.
+        /// "" disables shared sessions.
         sessions: String = "sessions".into(), COLLECTION;
-        /// Whether the built-in channels are answered with what the collections portfolios and trades hold of the
-        /// user (`userId`), and know the user's symbols in watchlists.
+        /// Whether the built-in channels use MongoDB: subscribers receive their documents (by
+        /// `userId`) from the portfolios and trades collections, and their symbols are read from
+        /// watchlists.
         snapshots: bool = true, BOOLEAN;
-        /// Whether clients are subscribed to these symbols as they connect; else they are when they ask for the
-        /// watchlist without symbols.
+        /// Whether clients are subscribed to their stored watchlist symbols when they connect.
+        /// Otherwise that happens when they subscribe to the watchlist without specifying symbols.
         join_watchlists: bool = false, BOOLEAN;
-        /// The longest time that an operation may take; then it counts as failed.
+        /// Timeout for each MongoDB operation.
         timeout: Duration = Duration::from_secs(2), DURATION;
     } and {
-        /// Changes that become events.
+        /// Change streams that are turned into events.
         streams: Vec<Stream> = Vec::new();
     }
 
-    /// The sessions that an application keeps in MongoDB.
+    /// Format and caching of the application's sessions in MongoDB.
     session: SharedSession {
-        /// Where the user's id stands in a session, with dots between names: userId, passport.user.
+        /// Path of the user id within a session, with dots between field names: userId,
+        /// passport.user.
         user_field: FieldPath = FieldPath::parse("userId").expect("it is one name"), FIELD_PATH;
-        /// What the _id of a session's document is made of: connect-mongo's transformId. {sid} is the session id,
-        /// {sha256} its SHA-256 in hexadecimal.
+        /// Template for the _id of a session document, matching connect-mongo's transformId. {sid}
+        /// is the session id and {sha256} its SHA-256 in hexadecimal.
         document_id: DocumentIdTemplate = DocumentIdTemplate::parse("{sid}").expect("it has the session id once"), DOCUMENT_ID;
-        /// What the application encrypts sessions with, if it does: connect-mongo's crypto.secret, or the secret of
-        /// its Web Crypto adapter. Better given in the environment, or by secret_file, than written here.
+        /// Secret with which the application encrypts sessions, if it does: connect-mongo's
+        /// crypto.secret, or the secret of its Web Crypto adapter. Prefer the environment or
+        /// secret_file to writing it in this file.
         secret: Option<Secret> = None, OPTIONAL_PASSPHRASE, secret;
-        /// A file that holds that secret.
+        /// File that contains the session encryption secret.
         secret_file: Option<PathBuf> = None, OPTIONAL_FILE;
-        /// How long a session that was read lets its user in without being read again, while MongoDB tells of
-        /// changes.
+        /// How long a session is cached while a MongoDB change stream is available to invalidate
+        /// it.
         cache: Duration = Duration::from_secs(60), DURATION;
-        /// How often sessions of connected clients are looked at where MongoDB cannot tell of changes.
+        /// Interval for polling the sessions of connected clients when no change stream is
+        /// available.
         recheck: Duration = Duration::from_secs(1), DURATION;
     }
 
-    /// Socket.IO's Admin UI: a page of its own that connects to this namespace, logs in, and sees all nodes. Set the
-    /// same on every node.
+    /// Support for the Socket.IO Admin UI, a separately hosted page that connects to this
+    /// namespace, logs in and monitors all nodes. Use the same settings on every node.
     admin_ui: AdminUi {
-        /// Whether the namespace is there. The page's own origin has to be among http.origins.
+        /// Whether the Admin UI namespace is enabled. The page's origin must be listed in
+        /// http.origins.
         enabled: bool = false, BOOLEAN;
-        /// The namespace; the page's default is the same. It must not be among [[namespaces]].
+        /// Namespace of the Admin UI; the default matches the page's. It must not be listed in
+        /// [[namespaces]].
         namespace: String = "/admin".into(), NAMESPACE;
-        /// Who may log in.
+        /// User name for logging in.
         username: String = "admin".into(), NAME;
-        /// The hash of the password, as `tidings hash-password` prints it. Required with `enabled`, here or in a
-        /// file.
+        /// Password hash, as printed by `tidings hash-password`. Either this or password_hash_file
+        /// is required if the Admin UI is enabled.
         password_hash: Option<Secret> = None, OPTIONAL_PASSWORD_HASH, secret;
-        /// A file that holds that hash, such as a mounted secret.
+        /// File that contains the password hash, such as a mounted secret.
         password_hash_file: Option<PathBuf> = None, OPTIONAL_FILE;
-        /// "production" shows figures. "development" also shows clients, rooms and events with their contents, and
-        /// keeps the headers of each connection.
+        /// "production" shows only statistics. "development" also shows clients, rooms and events
+        /// with their payloads, and retains the handshake headers of every connection.
         mode: AdminUiMode = AdminUiMode::Production, ADMIN_UI_MODE;
-        /// Whether it only shows: else it may emit, move sockets between rooms, and disconnect them.
+        /// Whether the Admin UI is read-only. Otherwise it can emit events, move sockets between
+        /// rooms and disconnect them.
         read_only: bool = false, BOOLEAN;
     }
 
-    /// The daemon's own log, on standard error. Tokens, cookies and payloads never stand in it.
+    /// Logging to standard error. Tokens, cookies and payloads are never logged.
     log: Log {
-        /// How much to tell, also by module: "info,tidings::shard=debug". TIDINGS_LOG=… in the environment does the
-        /// same.
+        /// Log level, optionally per module: "info,tidings::shard=debug". Can also be set with the
+        /// environment variable TIDINGS_LOG.
         level: String = "info".into(), LOG_LEVEL;
-        /// "text" for people, "json" for machines.
+        /// Log format: human-readable "text", or "json" with one object per line.
         format: LogFormat = LogFormat::Text, LOG_FORMAT;
     }
 }

@@ -1,27 +1,27 @@
-//! What the operator decides: TOML and environment become one checked [`Config`].
+//! Loads and validates the daemon's [`Config`] from TOML and environment variables.
 //!
-//! A `Config` that exists is a legal one. [`Config::load`] reads the file, lays the environment
-//! over it, checks each value and then what values mean together, and answers either a `Config`
-//! or every problem it found. Nothing else in the program reads the environment for settings.
+//! [`Config::load`] reads the file, applies the environment on top, and validates first each value
+//! and then their combinations. It returns either a valid `Config` or every problem it found. No
+//! other part of the program reads settings from the environment.
 //!
-//! | module | holds |
+//! | module | contents |
 //! |---|---|
-//! | `keys` | each section, and each setting of it: meaning, name, type, default, how to read and to show it |
-//! | `kind` | the kinds of value: duration, size, address… |
-//! | `source` | a value as the file or the environment wrote it |
-//! | `load` | file and environment → `Config`, with all problems |
+//! | `keys` | declaration of every section and setting |
+//! | `value_type` | value types: duration, size, address… |
+//! | `source` | raw values from the file or the environment |
+//! | `load` | file and environment → `Config` |
 //! | `channels` | `[channels.*]` and `[[namespaces]]` |
-//! | `check` | what is wrong only in combination |
-//! | `warnings` | what is allowed and yet deserves a warning |
-//! | `reload` | PURE: what a running node takes over, and what needs a restart |
-//! | `problem` | what is wrong, and how it is said |
-//! | `annotate` | the annotated defaults that `tidings config` prints |
-//! | `describe` | the summary that `tidings check` prints |
-//! | `snapshot` | what a subscription is answered with |
-//! | `stored` | lists of what users subscribe to |
-//! | `streams` | changes that become events |
-//! | `hooks` | URLs that are told of clients |
-//! | `room`, `param`, `origin`, `secret`, `key_source`, `url` | values with rules of their own |
+//! | `check` | conflicts between settings |
+//! | `warnings` | valid but risky settings |
+//! | `reload` | PURE: which changes apply at runtime and which need a restart |
+//! | `problem` | errors and their messages |
+//! | `annotate` | the commented defaults that `tidings config` prints |
+//! | `summary` | the summary that `tidings check` prints |
+//! | `snapshot` | MongoDB queries for a subscription's initial data |
+//! | `stored` | per-user subscription lists in MongoDB |
+//! | `streams` | MongoDB change streams that become events |
+//! | `hooks` | webhooks |
+//! | `room`, `param`, `origin`, `secret`, `key_source`, `url` | validated value types |
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -83,60 +83,60 @@ pub use url::Url;
 pub use tidings_base::tls::TlsPaths;
 use tidings_base::{passwords, protocol, tls};
 
-/// Everything an operator can decide about one node.
+/// The complete configuration of one node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// Who this node is and where it keeps its data.
+    /// Node name, data directory and thread count.
     pub node: Node,
-    /// Where it listens.
+    /// Listener addresses.
     pub listen: Listen,
-    /// The certificate it shows; without one the listeners speak plain HTTP.
+    /// TLS certificate files. Without these or `acme`, the listeners serve plain HTTP.
     pub tls: Option<TlsPaths>,
-    /// How to get one from a CA instead.
+    /// Automatic certificates via ACME.
     pub acme: Acme,
-    /// Whom it trusts about where a request came from.
+    /// Allowed origins and trusted proxies.
     pub http: Http,
-    /// How clients and backends prove who they are.
+    /// Authentication of clients and backends.
     pub auth: Auth,
-    /// What one user, one address or one connection may use up.
+    /// Rate and size limits.
     pub limits: Limits,
-    /// How an Engine.IO connection is kept alive.
+    /// Engine.IO heartbeats and transports.
     pub engine: Engine,
-    /// What is kept for clients that come back.
+    /// Event history for reconnecting clients.
     pub recovery: Recovery,
-    /// Backends that are linked to the node.
+    /// Settings for linked Socket.IO servers.
     pub link: Link,
-    /// The nodes that this one is one of.
+    /// Cluster membership.
     pub cluster: Cluster,
-    /// The MongoDB that an application keeps its data in.
+    /// Connection to the application's MongoDB.
     pub mongodb: MongoDb,
-    /// How to read the sessions that an application keeps there.
+    /// Format and caching of the application's sessions in MongoDB.
     pub session: SharedSession,
-    /// The namespace of Socket.IO's Admin UI.
+    /// Socket.IO Admin UI namespace.
     pub admin_ui: AdminUi,
-    /// How the node leaves.
+    /// Graceful shutdown.
     pub drain: Drain,
-    /// What it tells its operator.
+    /// Log level and format.
     pub log: Log,
-    /// URLs that are told of clients, and answer their events.
+    /// Webhooks that receive client events.
     pub hooks: Vec<Hook>,
-    /// The namespaces that the operator has named, or the main one.
+    /// Configured namespaces, or just `/` if none are configured.
     pub namespaces: Vec<Namespace>,
-    /// Whether the operator has.
+    /// Whether `namespaces` was configured explicitly.
     pub names_namespaces: bool,
-    /// What clients may subscribe to, by name.
+    /// Channels that clients may subscribe to, by name.
     pub channels: BTreeMap<String, Channel>,
-    /// Whether these are the built-in ones, as they are.
+    /// Whether `channels` are the unmodified built-in ones.
     pub has_profile: bool,
-    /// What of it may have been meant otherwise.
+    /// Warnings collected during loading about values that may be mistakes.
     pub remarks: Vec<String>,
 }
 
 impl Acme {
-    /// The bytes of that key, unless it is no base64.
+    /// Returns the decoded `eab_hmac_key`, or `None` if it is unset or not base64.
     pub fn hmac_key(&self) -> Option<Vec<u8>> {
         let key = self.eab_hmac_key.as_ref()?;
-        // Some CAs write it in one alphabet and some in the other, with padding or without.
+        // CAs use either base64 alphabet, with or without padding.
         let chars = key.expose().chars().filter(|it| !it.is_whitespace());
         let key: String = chars
             .map(|letter| match letter {
@@ -150,7 +150,7 @@ impl Acme {
     }
 }
 
-/// Takes what other clients of ACME take, too: bits behind the last byte may be anything.
+/// Base64 decoder as lenient as other ACME clients: padding is optional, trailing bits are ignored.
 const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new()
@@ -158,30 +158,30 @@ const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_allow_trailing_bits(true),
 );
 
-/// Whether a client must show a session.
+/// Authentication mode for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthMode {
-    /// As `Backend` where the configuration names no namespaces, else as `Session`.
+    /// `Backend` if no namespaces are configured, otherwise `Session`.
     Auto,
-    /// Each client needs a valid session.
+    /// Every client needs a valid session.
     Session,
-    /// Anyone may connect, and is who they say they are.
+    /// No authentication: the user id that a client claims is trusted.
     None,
-    /// In linked namespaces the backend alone decides; in others a valid session is needed.
+    /// The linked server authenticates clients of linked namespaces; others need a valid session.
     Backend,
 }
 
 impl Limits {
-    /// Engine.IO handshakes per minute from an address that is held to a limit.
+    /// Returns the limit on Engine.IO handshakes per minute and IP address, with `auto` resolved.
     pub fn connections_per_ip(&self) -> u32 {
-        /// A household's, with some reloads of a page.
+        /// Enough for a household, including a few page reloads.
         const DEFAULT_CONNECTIONS_PER_IP: u32 = 10;
         self.connections_per_minute_per_ip
             .unwrap_or(DEFAULT_CONNECTIONS_PER_IP)
     }
 }
 
-/// Which transports are offered; at least one is.
+/// Enabled Engine.IO transports. At least one is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transports {
     /// HTTP long polling.
@@ -191,12 +191,13 @@ pub struct Transports {
 }
 
 impl Cluster {
-    /// `advertise`, parsed. IPv6 without brackets may end in the port of `listen`.
+    /// Parses `advertise`. An IPv6 address without brackets may end in the port of `listen`.
     pub fn advertised(&self) -> Option<HostPort> {
         HostPort::parse(self.advertise.as_ref()?, |port| port == self.listen.port())
     }
 
-    /// Where other nodes reach this one; none if that is found only at the start.
+    /// Returns the address at which other nodes reach this one, or `None` if it is only determined
+    /// at startup.
     pub fn address(&self) -> Option<SocketAddr> {
         match self.advertised() {
             Some(it) => Some((it.ip()?, it.port.unwrap_or(self.listen.port())).into()),
@@ -205,40 +206,40 @@ impl Cluster {
     }
 }
 
-/// How much the Admin UI shows.
+/// Level of detail that the Admin UI receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminUiMode {
-    /// Each client, room and event.
+    /// Statistics plus every client, room and event.
     Development,
-    /// Figures.
+    /// Statistics only.
     Production,
 }
 
-/// How a log line is written.
+/// Output format of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// Aligned text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 /// A namespace that clients may connect to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Namespace {
-    /// Its name, which starts with `/`; of linked ones a pattern, if it has a `*`.
+    /// Name, starting with `/`. For a linked namespace, a name containing `*` is a pattern.
     pub name: String,
-    /// Whether a backend that is linked to the node decides over its clients.
+    /// Whether a linked server handles this namespace's clients.
     pub linked: bool,
 }
 
 impl Namespace {
-    /// Whether it stands for many names.
+    /// Returns whether the name is a wildcard pattern.
     pub fn is_pattern(&self) -> bool {
         self.linked && self.name.contains('*')
     }
 
-    /// Whether it is the one of that name, or one of those that it stands for.
+    /// Returns whether `name` equals this namespace's name or matches its pattern.
     pub fn matches(&self, name: &str) -> bool {
         if !self.is_pattern() {
             return self.name == name;
@@ -262,53 +263,54 @@ impl Namespace {
     }
 }
 
-/// A kind of subscription: what `subscribe:<name>` joins, and how events travel there.
+/// A type of subscription: the rooms that `subscribe:<name>` joins, and their delivery guarantee.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Channel {
     /// The rooms that a subscription joins.
     pub rooms: Vec<RoomTemplate>,
-    /// The delivery promise of those rooms.
+    /// Delivery guarantee of the rooms.
     pub class: Class,
-    /// Least time between two values of a conflated room; zero for the other classes.
+    /// Minimum time between two values of a conflated room; zero for the other classes.
     pub interval: Duration,
-    /// What recoverable rooms of the channel keep, where that is not what all keep.
+    /// Per-channel overrides of the history limits for recoverable rooms.
     pub retention: Retention,
-    /// A rule for each parameter that the client supplies; none is missing.
+    /// Validation rule for every variable that the client supplies.
     pub params: BTreeMap<String, Param>,
-    /// Whether its members are told who comes and goes.
+    /// Whether room members are notified when users join and leave.
     pub presence: bool,
     /// The namespace in which the channel is offered.
     pub namespace: String,
-    /// What of MongoDB a subscription is answered with.
+    /// MongoDB query whose result is returned with the subscription.
     pub snapshot: Option<Snapshot>,
-    /// What of MongoDB its users subscribe to.
+    /// Per-user list in MongoDB of values to subscribe to.
     pub stored: Option<Stored>,
 }
 
-/// What recoverable rooms of a channel keep; what is not said is as in [`Recovery`].
+/// History limits of a channel's recoverable rooms. Unset fields fall back to [`Recovery`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// How long an event is kept.
+    /// Maximum age of a retained event.
     pub window: Option<Duration>,
-    /// Events per room.
+    /// Maximum number of events per room.
     pub max_entries: Option<usize>,
-    /// Bytes per room.
+    /// Maximum number of bytes per room.
     pub max_bytes: Option<usize>,
 }
 
-/// What a room promises.
+/// Delivery guarantee of a room.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Class {
-    /// Each event at most once.
+    /// Each event is delivered at most once.
     Live,
-    /// The newest value, at most once an interval.
+    /// Only the latest value is delivered, at most once per interval.
     Conflated,
-    /// Each event exactly once and in order, also after a reconnection within the window.
+    /// Each event is delivered exactly once and in order, including after a reconnect within the
+    /// recovery window.
     Recoverable,
 }
 
 impl Config {
-    /// Whether in linked namespaces the backend alone lets clients in.
+    /// Returns whether clients of linked namespaces are authenticated by the linked server alone.
     pub fn linked_server_authenticates(&self) -> bool {
         match self.auth.mode {
             AuthMode::Backend => true,
@@ -317,8 +319,10 @@ impl Config {
         }
     }
 
-    /// Whether nothing is said of who the main namespace is for: it is the gateway's own, with channels
-    /// that nobody asked for, until a Socket.IO server is linked.
+    /// Returns whether a linked server takes over the main namespace when it connects.
+    ///
+    /// This is the case when nothing in the configuration uses that namespace: no namespaces, hooks
+    /// or streams are configured, and the channels are the built-in ones.
     pub fn yields_to_linked_server(&self) -> bool {
         let is_used = !self.hooks.is_empty() || !self.mongodb.streams.is_empty();
         !self.names_namespaces && !is_used && self.has_profile
@@ -326,12 +330,12 @@ impl Config {
 }
 
 impl Node {
-    /// The store's own folder in the data folder.
+    /// Returns the store's subdirectory of the data directory.
     pub fn store_dir(&self) -> PathBuf {
         self.data_dir.join("store")
     }
 
-    /// The socket that `tidings user` and its like talk to.
+    /// Returns the path of the admin socket that commands such as `tidings user` connect to.
     pub fn admin_socket(&self) -> PathBuf {
         self.data_dir.join("tidings.sock")
     }

@@ -1,4 +1,4 @@
-//! File and environment become a [`Config`]; everything wrong on the way is collected.
+//! Builds a [`Config`] from the file and the environment, collecting all problems.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,9 +24,9 @@ mod tests;
 pub use env::CONFIG_FILE_VAR;
 
 impl Config {
-    /// Reads the file, or the one that `TIDINGS_CONFIG` names, and lays the environment over it.
+    /// Loads `file`, or else the file named by `TIDINGS_CONFIG`, and applies `env` on top.
     ///
-    /// With neither, the defaults and the environment alone decide.
+    /// Without a file, `env` is applied to the defaults.
     pub fn load(
         file: Option<&Path>,
         env: impl IntoIterator<Item = (String, String)>,
@@ -43,7 +43,7 @@ impl Config {
         Self::read(&text, &env)
     }
 
-    /// Reads a file's text, and lays the credentials and then the environment over it.
+    /// Parses `text` as TOML, then applies systemd credentials and finally the environment.
     pub(super) fn read(text: &str, env: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
         let table = text.parse().map_err(|error| syntax_error(text, &error))?;
         let mut loader = Loader::new();
@@ -52,7 +52,7 @@ impl Config {
         if let Some(dir) = env.get(credentials::CREDENTIALS_DIR_VAR) {
             loader.apply_credentials(Path::new(dir));
         }
-        // What a channel has of itself follows from other settings.
+        // Channel variables go last because channel defaults depend on other settings.
         let is_channel_variable = |name: &str| name.starts_with(env::CHANNELS_ENV_PREFIX);
         let (channels, others): (Vec<_>, Vec<_>) =
             env.iter().partition(|(name, _)| is_channel_variable(name));
@@ -63,8 +63,10 @@ impl Config {
     }
 }
 
-/// Where the node's data is, as far as settings tell that are not sound. None if that is in a file
-/// which cannot be read: the usual folder may be another node's.
+/// Determines the data directory even if the rest of the configuration is invalid.
+///
+/// Returns `None` if the file that may set it is unreadable: the default directory could belong to
+/// another node.
 pub fn data_dir(
     file: Option<&Path>,
     env: impl IntoIterator<Item = (String, String)>,
@@ -84,7 +86,7 @@ pub fn data_dir(
     let mentions_key = |line: &&str| line.contains(KEY) && !line.trim_start().starts_with('#');
     let dir = match (text.parse::<toml::Table>(), text.lines().find(mentions_key)) {
         (Ok(table), _) => table.get("node").and_then(|node| node.get(KEY)).cloned(),
-        // Half edited, but this line may be whole.
+        // The file is not valid TOML, but this one line may still parse.
         (Err(_), Some(line)) => {
             let table: toml::Table = line.parse().ok()?;
             let dir = table.get(KEY).or_else(|| table.get("node")?.get(KEY));
@@ -97,14 +99,14 @@ pub fn data_dir(
     Some(dir.unwrap_or_else(|| default_data_dir(&env)))
 }
 
-/// Where data is if nobody says.
+/// Returns the data directory to use when none is configured.
 fn default_data_dir(env: &BTreeMap<String, String>) -> PathBuf {
     let service = Config::default().node.data_dir;
     let own = user_data_dir(env).filter(|_| !rustix::process::geteuid().is_root());
     own.map_or(service.clone(), |own| choose_data_dir(own, service))
 }
 
-/// The service's folder or, where there is none, an ordinary user's own. Whoever has begun in his own stays there.
+/// Returns the user's directory if it already exists or the service's does not, else the service's.
 fn choose_data_dir(own: PathBuf, service: PathBuf) -> PathBuf {
     match own.exists() || !service.exists() {
         true => own,
@@ -112,7 +114,8 @@ fn choose_data_dir(own: PathBuf, service: PathBuf) -> PathBuf {
     }
 }
 
-/// As the XDG Base Directory Specification has it: a path that is not absolute does not count.
+/// Returns the per-user data directory. Relative paths are ignored, as the XDG Base Directory
+/// Specification requires.
 fn user_data_dir(env: &BTreeMap<String, String>) -> Option<PathBuf> {
     let path = |name| {
         env.get(name)
@@ -123,7 +126,7 @@ fn user_data_dir(env: &BTreeMap<String, String>) -> Option<PathBuf> {
     Some(data?.join("tidings"))
 }
 
-/// The process's environment. A value that is not Unicode keeps what can be read of it.
+/// Returns the process environment, converting invalid Unicode lossily.
 pub fn environment() -> impl Iterator<Item = (String, String)> {
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     std::env::vars_os().map(move |(name, value)| (lossy(name), lossy(value)))
@@ -137,7 +140,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
         .filter(|byte| *byte == b'\n')
         .count();
     let mut message = error.message().replace('\n', ", ");
-    // Copied from a web page, it looks like a space.
+    // Text pasted from a web page may contain non-ASCII whitespace that looks like a space.
     let line_text = text.lines().nth(line - 1).unwrap_or_default();
     if let Some(c) = line_text
         .chars()
@@ -149,11 +152,11 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
     ConfigError::Syntax { line, message }
 }
 
-/// A configuration in the making: the defaults, changed by each setting in turn.
+/// Builder that starts from the default configuration and applies one setting at a time.
 struct Loader {
     config: Config,
     channels: BTreeMap<String, ChannelBuilder>,
-    /// Whether the channels are still those of the profile.
+    /// Whether `channels` still holds the built-in channels.
     uses_default_channels: bool,
     problems: Problems,
 }
@@ -173,7 +176,7 @@ impl Loader {
         }
     }
 
-    /// Sees to what follows from all settings together.
+    /// Fills in derived values and validates the configuration as a whole.
     fn finish(mut self) -> Result<Config, ConfigError> {
         let problems = &mut self.problems;
         let channels = self.channels.into_iter().map(|(name, draft)| {
@@ -184,7 +187,7 @@ impl Loader {
         self.config.has_profile = self.config.channels == defaults::trading_profile();
         let mut linked = self.config.namespaces.iter().filter(|it| it.linked);
         if self.uses_default_channels && linked.any(|it| it.matches(defaults::MAIN_NAMESPACE)) {
-            // Its server answers all events, as it did before it was linked.
+            // The linked server handles all events, as it did before it was linked.
             self.config.channels.clear();
         }
         secrets::read_secret_files(&mut self.config, &mut self.problems);
@@ -205,13 +208,13 @@ impl Loader {
     }
 }
 
-/// Where a setting stands, and who wrote it.
+/// Path and source of a setting, for error messages.
 struct Location<'a> {
-    /// The path of its table, empty at the top.
+    /// Dotted path of the enclosing table; empty at the top level.
     table: &'a str,
     name: &'a str,
     source: Source,
-    /// Names that may stand there too, but are read elsewhere.
+    /// Other keys that are valid in this table but parsed elsewhere.
     sibling_keys: &'static [&'static str],
 }
 
@@ -233,7 +236,7 @@ impl Location<'_> {
     }
 }
 
-/// Reads one value into `target`, if `keys` has its name.
+/// Parses `raw` into the matching key of `target`. Reports an unknown key or an invalid value.
 fn assign<T>(
     target: &mut T,
     keys: &[ConfigKey<T>],

@@ -1,18 +1,18 @@
-//! Web origins that may connect from other hosts.
+//! Origins that are allowed to connect cross-origin.
 
 use std::fmt;
 
-/// A page's origin, as browsers send it: scheme, host and a port unless it is the usual one.
+/// An entry of `http.origins`: scheme, host and non-default port, as browsers send them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// `*`: any page may connect.
+    /// `*`, which allows every origin.
     Any,
-    /// One origin, lower-case and without a usual port; or what browsers say for pages without one.
+    /// One normalized origin (lower-case, no default port), or `null` or `file://`.
     Exact(String),
 }
 
 impl Origin {
-    /// Reads `*`, `null`, `file://`, or `scheme://host[:port]` with nothing after it.
+    /// Parses `*`, `null`, `file://`, or `scheme://host[:port]` without a path.
     pub fn parse(text: &str) -> Option<Self> {
         if text == "*" {
             return Some(Self::Any);
@@ -20,7 +20,7 @@ impl Origin {
         normalize(text).map(Self::Exact)
     }
 
-    /// Whether a request with this `Origin` header is from here.
+    /// Returns whether the value of an `Origin` header matches this entry.
     pub fn matches(&self, header: &str) -> bool {
         match self {
             Self::Any => true,
@@ -38,8 +38,8 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What pages say that a program loads from disk, as Electron and Cordova do; a browser says `null`
-/// for sandboxed frames, too.
+/// Origins of pages loaded from disk, as in Electron and Cordova. Browsers also send `null` for
+/// sandboxed frames.
 const LOCAL_FILE_ORIGINS: [&str; 2] = ["null", "file://"];
 
 fn normalize(text: &str) -> Option<String> {

@@ -1,26 +1,26 @@
-//! Rules for the parameters that clients supply to a subscription.
+//! Validation rules for the subscription parameters that clients supply.
 
 use std::fmt;
 
-/// How many characters a parameter may have unless its channel says otherwise.
+/// Default maximum length of a parameter, in characters.
 const DEFAULT_MAX_LEN: usize = 64;
 
-/// The characters a parameter may have unless its channel says otherwise.
+/// Characters that a parameter may contain by default.
 const DEFAULT_CHARS: &str = "A-Za-z0-9_.@:=^/-";
 
-/// What a client may supply for one variable of a room template.
+/// Validation rule for one variable of a room template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Param {
-    /// The characters it may consist of.
+    /// Allowed characters.
     pub chars: CharSet,
-    /// The most characters it may have.
+    /// Maximum length in characters.
     pub max_len: usize,
-    /// Whether it is upper-cased before it is checked.
+    /// Whether the value is upper-cased before validation.
     pub upper: bool,
 }
 
 impl Param {
-    /// The value to use for what a client sent, or `None` if the rule forbids it.
+    /// Returns the normalized form of a client's value, or `None` if the rule rejects it.
     pub fn accept(&self, raw: &str) -> Option<String> {
         if raw.is_empty() || raw.chars().nth(self.max_len).is_some() {
             return None;
@@ -47,35 +47,34 @@ impl Default for Param {
     }
 }
 
-/// A set of characters, written as ranges and single ones: `A-Z0-9._-`. Control characters are in
-/// none.
+/// A set of characters, written as ranges and single characters: `A-Z0-9._-`.
 ///
-/// A `-` at either end stands for itself.
+/// A `-` at either end is literal. Control characters are never included.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CharSet {
     spec: String,
     ranges: Vec<(char, char)>,
 }
 
-/// Why a text does not describe a set of characters.
+/// Error from parsing a [`CharSet`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CharSetError {
-    /// It names nothing.
+    /// The specification is empty.
     #[error("is empty")]
     Empty,
-    /// It names something that may not stand in a room name.
+    /// The specification contains a control character, which no room name may contain.
     #[error("has the control character {0:?}")]
     ControlChar(char),
-    /// A range whose end comes before its start.
+    /// A range ends before it starts.
     #[error("has the range {0}-{1}, which runs backwards")]
     ReversedRange(char, char),
 }
 
 impl CharSet {
-    /// Stands for all characters, as people write names.
+    /// Specification that allows every non-control character.
     pub const ANY: &str = "any text";
 
-    /// Reads a description such as `A-Z0-9.^=/:-`, or [`CharSet::ANY`].
+    /// Parses a specification such as `A-Z0-9.^=/:-`, or [`CharSet::ANY`].
     pub fn parse(spec: &str) -> Result<Self, CharSetError> {
         if spec.is_empty() {
             return Err(CharSetError::Empty);
@@ -106,7 +105,7 @@ impl CharSet {
         })
     }
 
-    /// Whether `c` belongs to the set.
+    /// Returns whether `c` is in the set.
     pub fn contains(&self, c: char) -> bool {
         let mut ranges = self.ranges.iter();
         !c.is_control() && ranges.any(|(first, last)| (*first..=*last).contains(&c))

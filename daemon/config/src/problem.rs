@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, and how it is said.
+//! Configuration errors and their messages.
 
 use std::fmt;
 use std::io;
@@ -8,31 +8,31 @@ use tidings_base::text_file::redact_path;
 
 use super::source::Source;
 
-/// Why there is no [`Config`](super::Config). Nothing was changed.
+/// Error from loading a [`Config`](super::Config).
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read the configuration file {}: {error}", display_path(path))]
     Read {
-        /// The file that was asked for.
+        /// Path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The file is not TOML. The offending text is not shown: it may be a secret.
+    /// The file is not valid TOML. The offending text is omitted, as it may be a secret.
     #[error("line {line} of the configuration file is not TOML: {message}")]
     Syntax {
-        /// Counted from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// What the parser says.
+        /// The parser's message.
         message: String,
     },
-    /// Some settings are wrong; all that could be found are here.
+    /// One or more settings are invalid. Lists every problem that was found.
     #[error("{}", format_problems(.0))]
     Problems(Vec<Problem>),
 }
 
-/// A path, unless it is the text of a file, which has secrets.
+/// Formats a path, redacting it if it looks like file contents, which may include secrets.
 fn display_path(path: &Path) -> String {
     let text = path.display().to_string();
     match text.contains(['=', '\n']) {
@@ -58,16 +58,16 @@ fn format_problems(problems: &[Problem]) -> String {
     )
 }
 
-/// One setting that is wrong.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The setting, as `section.key`.
+    /// Name of the setting, as `section.key`.
     pub key: String,
-    /// What it was set to, as TOML; nothing for a secret or an unknown key.
+    /// The value as TOML, with secrets redacted. `None` for an unknown key.
     pub value: Option<String>,
-    /// Where it was found; nothing if it stands nowhere or the problem lies in a combination.
+    /// Origin of the value. `None` if it is unset or the problem is a conflict between settings.
     pub source: Option<Source>,
-    /// What is wrong with it and what is allowed.
+    /// Description of the problem and of the valid values.
     pub message: String,
 }
 
@@ -86,7 +86,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The problems found so far, and what is allowed and yet looks odd.
+/// Collector for the errors and warnings found during loading.
 #[derive(Default)]
 pub(super) struct Problems {
     errors: Vec<Problem>,
@@ -98,18 +98,20 @@ impl Problems {
         self.errors.push(problem);
     }
 
-    /// Notes what a setting may not have been meant to say.
+    /// Adds a warning about a value that is valid but may be a mistake.
     pub(super) fn warn(&mut self, text: String) {
         self.warnings.push(text);
     }
 
-    /// What was noted so far.
+    /// Removes and returns the warnings collected so far.
     pub(super) fn take_warnings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Adds what is wrong with `key` given the `others`, unless one of them is wrong by itself:
-    /// its default then stands in for it, and would be blamed.
+    /// Reports a conflict between `key` and `others`.
+    ///
+    /// Does nothing if one of them already has a problem: its default is in use then, and the
+    /// conflict would be misleading.
     pub(super) fn add_conflict(
         &mut self,
         key: &str,
@@ -128,7 +130,7 @@ impl Problems {
         });
     }
 
-    /// Whether a problem with this key is known.
+    /// Returns whether a problem has been reported for `key`.
     pub(super) fn has_problem_for(&self, key: &str) -> bool {
         self.errors.iter().any(|problem| problem.key == key)
     }
@@ -142,7 +144,7 @@ impl Problems {
     }
 }
 
-/// The sentence about a name that nobody knows: the nearest known one, and all of them.
+/// Builds the message for an unknown key, with the closest match and all valid keys.
 pub(super) fn unknown_key_message<'a>(
     name: &str,
     known: impl IntoIterator<Item = &'a str>,
@@ -155,7 +157,7 @@ pub(super) fn unknown_key_message<'a>(
     format!("unknown{hint} known here: {}", known.join(", "))
 }
 
-/// The known name that was probably meant.
+/// Returns the known name closest to `name`, if it is close enough to be a typo.
 pub(super) fn closest_match<'a>(
     name: &str,
     known: impl IntoIterator<Item = &'a str>,
@@ -167,7 +169,7 @@ pub(super) fn closest_match<'a>(
     (edits <= 1 + name.len() / 4).then_some(other)
 }
 
-/// Insertions, deletions and replacements that turn one text into the other (Levenshtein).
+/// Returns the Levenshtein distance between two strings.
 fn edit_distance(left: &str, right: &str) -> usize {
     let mut row: Vec<usize> = (0..=right.len()).collect();
     for (l, a) in left.bytes().enumerate() {

@@ -1,27 +1,28 @@
-//! What a running node takes over from a configuration that changed, and what it cannot. Pure.
+//! PURE: decides which configuration changes apply at runtime and which need a restart.
 //!
-//! It takes over certificates, origins, secrets and limits; and channels, as far as no room that
-//! exists would come to promise something else. What is shared by a MongoDB stays: the connection,
-//! whose sessions are cached here, and the streams that are read.
+//! Certificates, origins, secrets and most limits are reloadable. Channels are too, unless the
+//! guarantees of an existing room would change. MongoDB settings are not, because cached sessions
+//! and open change streams depend on the connection.
 
 use super::keys::SECTIONS;
 use super::problem::Problems;
 use super::{Channel, Class, Config, ConfigError, Limits, check};
 
-/// A running configuration and what is to become of it.
+/// Result of comparing a running configuration with a newly loaded one.
 #[derive(Debug)]
 pub struct ReloadPlan {
-    /// What the node is to go by: legal as a whole.
+    /// The validated configuration to use after the reload.
     pub config: Config,
-    /// The changed settings that it takes over, as `section.key` or `channels.NAME`.
+    /// Changed settings that take effect, as `section.key` or `channels.NAME`.
     pub applied: Vec<String>,
-    /// The changed settings that need a restart, and stay as they are.
+    /// Changed settings that keep their old value until a restart.
     pub needs_restart: Vec<String>,
 }
 
 impl ReloadPlan {
-    /// What becomes of `running` where the operator now wants `wanted`. Refused if what can be taken
-    /// over does not go together with what cannot.
+    /// Plans the reload from `running` to `requested`.
+    ///
+    /// Fails if the reloadable changes conflict with the settings that stay as they are.
     pub fn between(running: &Config, requested: &Config) -> Result<Self, ConfigError> {
         let mut config = running.clone();
         config.http = requested.http.clone();
@@ -35,7 +36,7 @@ impl ReloadPlan {
             api_body: running.limits.api_body,
             ..requested.limits.clone()
         };
-        // Listeners that speak plain HTTP go on to, and the other way round.
+        // TLS cannot be turned on or off at runtime; only the certificate can change.
         if running.tls.is_some() && requested.tls.is_some() {
             config.tls.clone_from(&requested.tls);
         }
@@ -46,7 +47,7 @@ impl ReloadPlan {
                     Some(new) => {
                         let mut new = new.clone();
                         if running.mongodb.uri.is_none() {
-                            // There is nothing to read from before the restart.
+                            // There is no MongoDB connection until the restart.
                             new.snapshot = None;
                             new.stored = None;
                         }
@@ -66,8 +67,9 @@ impl ReloadPlan {
         })
     }
 
-    /// Channels that are new, and whose rooms promise more than all rooms do that no channel names: no
-    /// such room may have members.
+    /// Returns the added channels whose rooms differ from the default (live, without presence).
+    ///
+    /// The reload must be rejected if any such room already has members.
     pub fn new_channels_requiring_empty_rooms<'a>(
         &'a self,
         running: &Config,
@@ -86,7 +88,7 @@ impl ReloadPlan {
     }
 }
 
-/// Whether each room that has members promises the same after the change.
+/// Returns whether existing rooms keep their guarantees when a channel changes from `old` to `new`.
 fn preserves_room_guarantees(old: Option<&Channel>, new: Option<&Channel>) -> bool {
     match (old, new) {
         (Some(old), Some(new)) => {
@@ -95,7 +97,7 @@ fn preserves_room_guarantees(old: Option<&Channel>, new: Option<&Channel>) -> bo
                 && old.namespace == new.namespace
                 && old.presence == new.presence
         }
-        // Rooms that no channel names are live, and nobody is told who is there.
+        // Rooms without a channel are live and have no presence.
         (Some(old), None) => old.class == Class::Live && !old.presence,
         (None, _) => true,
     }
@@ -112,7 +114,7 @@ fn changed_channels(one: &Config, other: &Config) -> Vec<String> {
     names
 }
 
-/// The settings that differ.
+/// Returns the names of the settings that differ between two configurations.
 fn changed_settings(one: &Config, other: &Config) -> Vec<String> {
     let mut names = Vec::new();
     for section in &SECTIONS {
@@ -144,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    /// Settings that a running node takes over, beside channels.
+    /// Reloadable settings other than channels.
     const RELOADABLE_SETTINGS: [(&str, &[&str]); 4] = [
         ("tls", &["cert", "key"]),
         (
@@ -291,7 +293,7 @@ proxy_protocol = true
         };
         let (few, many) = (one.clone() + &news(1), one.clone() + &news(9));
         assert_eq!(change(&few, &many), (names(&["channels.news"]), vec![]));
-        // The first MongoDB: the built-in channels have snapshots with it.
+        // Adding MongoDB also gives the built-in channels their snapshots.
         let first = [
             "mongodb.uri",
             "channels.portfolio",

@@ -1,12 +1,12 @@
-//! Templates of room names: fixed text with variables, such as `quote:{symbol}`.
+//! Room name templates: literal text with variables, such as `quote:{symbol}`.
 
 use std::collections::HashSet;
 use std::fmt;
 
-/// The variable that stands for the session's user; every other one is the client's to supply.
+/// Template variable for the session's user. All other variables are supplied by the client.
 pub const USER_VARIABLE: &str = "user";
 
-/// A room name with variables. A variable matches any text that is not empty.
+/// A room name with variables. A variable matches any non-empty string.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RoomTemplate {
     source: String,
@@ -19,33 +19,33 @@ enum Segment {
     Variable(String),
 }
 
-/// Why a text is no room template.
+/// Error from parsing a [`RoomTemplate`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RoomTemplateError {
-    /// There is no name at all.
+    /// The template is empty.
     #[error("is empty")]
     Empty,
-    /// A brace without its partner.
+    /// A brace is unmatched.
     #[error("has a brace without its partner")]
     UnmatchedBrace,
-    /// A variable whose name is not a word.
+    /// A variable's name is not an identifier.
     #[error("variable {0:?} must be a letter followed by letters, digits or `_`")]
     InvalidName(String),
-    /// The same variable twice.
+    /// A variable occurs more than once.
     #[error("names variable {0:?} twice")]
     DuplicateVariable(String),
-    /// Two variables in a row: where one ends cannot be told.
+    /// Two variables are adjacent, so the boundary between them would be ambiguous.
     #[error("needs text between two variables")]
     AdjacentVariables,
 }
 
 impl RoomTemplate {
-    /// Reads a template.
+    /// Parses a template.
     pub fn parse(source: &str) -> Result<Self, RoomTemplateError> {
         Self::parse_with(source, is_identifier)
     }
 
-    /// Reads one whose variables may be paths, as in `trades:{owner.id}`.
+    /// Parses a template whose variables may be field paths, as in `trades:{owner.id}`.
     pub(super) fn parse_paths(source: &str) -> Result<Self, RoomTemplateError> {
         Self::parse_with(source, super::snapshot::is_field_path)
     }
@@ -79,7 +79,7 @@ impl RoomTemplate {
         })
     }
 
-    /// The room's name with each variable replaced by what `value` answers for it.
+    /// Returns the room name with each variable replaced by the result of `value`.
     pub fn expand<V: AsRef<str>>(&self, mut value: impl FnMut(&str) -> V) -> String {
         let mut room = String::with_capacity(self.source.len() + 16);
         for segment in &self.segments {
@@ -91,12 +91,12 @@ impl RoomTemplate {
         room
     }
 
-    /// Whether some values of the variables give this room.
+    /// Returns whether `room` is a possible expansion of this template.
     pub fn matches(&self, room: &str) -> bool {
         match_from(&self.segments, room)
     }
 
-    /// The variables, in order.
+    /// Returns the variable names in order.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         self.segments.iter().filter_map(|segment| match segment {
             Segment::Variable(name) => Some(name.as_str()),
@@ -104,17 +104,17 @@ impl RoomTemplate {
         })
     }
 
-    /// The variables that clients supply.
+    /// Returns the variables that clients supply, which is all but `{user}`.
     pub fn client_variables(&self) -> impl Iterator<Item = &str> {
         self.variables().filter(|name| *name != USER_VARIABLE)
     }
 
-    /// Whether the room belongs to the user that subscribes.
+    /// Returns whether the template contains `{user}`.
     pub fn is_per_user(&self) -> bool {
         self.variables().any(|name| name == USER_VARIABLE)
     }
 
-    /// Whether some room matches both templates.
+    /// Returns whether any room name matches both templates.
     pub fn overlaps(&self, other: &Self) -> bool {
         patterns_overlap(&self.symbols(), &other.symbols())
     }
@@ -176,7 +176,7 @@ fn match_from(segments: &[Segment], room: &str) -> bool {
             .strip_prefix(text.as_str())
             .is_some_and(|room| match_from(rest, room)),
         [Segment::Variable(_)] => !room.is_empty(),
-        // The variable takes one character, then as many more as the rest needs.
+        // The variable consumes at least one character; try every possible end.
         [Segment::Variable(_), rest @ ..] => room
             .char_indices()
             .skip(1)
@@ -184,18 +184,20 @@ fn match_from(segments: &[Segment], room: &str) -> bool {
     }
 }
 
-/// A step of a template as an automaton reads it; a variable is `One` then `Any`.
+/// One step of a template viewed as a glob pattern. A variable is `AnyChar` followed by
+/// `AnyString`.
 #[derive(Clone, Copy, PartialEq)]
 enum Symbol {
-    /// This character.
+    /// A literal character.
     Char(char),
-    /// Any one character.
+    /// Exactly one arbitrary character.
     AnyChar,
-    /// Any characters, or none.
+    /// Zero or more arbitrary characters.
     AnyString,
 }
 
-/// Walks both templates at once; some room matches both if both ends can be reached together.
+/// Searches the product automaton of two patterns. They overlap if both ends are reachable
+/// together.
 fn patterns_overlap(left: &[Symbol], right: &[Symbol]) -> bool {
     let mut visited = HashSet::new();
     let mut stack = vec![(0, 0)];

@@ -1,11 +1,11 @@
-//! Text that must not be seen.
+//! A string wrapper that is redacted when formatted.
 
 use std::fmt;
 
-/// A secret that no log or error can print by accident.
+/// A secret that `Display` and `Debug` print as `***`, so that it cannot be logged by accident.
 ///
-/// Equality takes a time that depends on the content: it is there for configuration tests.
-/// Compare what a client sent with `subtle` on [`Secret::expose`].
+/// `PartialEq` is not constant-time and exists only for comparing configurations. To check a
+/// client's input, use `subtle` on [`Secret::expose`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -15,7 +15,7 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The secret itself, for the one place that computes with it.
+    /// Returns the plain secret.
     pub fn expose(&self) -> &str {
         &self.0
     }

@@ -1,4 +1,5 @@
-//! `[channels.NAME.snapshot]`: what of an application's MongoDB a subscription is answered with.
+//! Settings of `[channels.NAME.snapshot]`: the MongoDB query whose result a new subscriber
+//! receives.
 
 use std::fmt;
 
@@ -10,64 +11,65 @@ use super::problem::{Problem, Problems};
 use super::value_type;
 use super::{RoomTemplate, USER_VARIABLE};
 
-/// Documents in a snapshot unless its channel says otherwise.
+/// Default maximum number of documents in a snapshot.
 const DEFAULT_LIMIT: usize = 100;
 
 settings! {
-    /// What a subscription is answered with.
+    /// MongoDB query whose result is returned with a subscription.
     Snapshot {
-        /// The collection in which the documents are.
+        /// Collection to query.
         collection: String = String::new(), REQUIRED_COLLECTION;
-        /// What they must be like. {user} and the channel's other variables stand for values, never for
-        /// operators. A value matches a text, or the ObjectId or whole number that is written so.
+        /// Conditions that documents must meet. {user} and the channel's other variables are
+        /// substituted as values, never as operators. A value matches a string, or the ObjectId or
+        /// integer with the same spelling.
         filter: Vec<Condition> = Vec::new(), CONDITIONS;
-        /// The fields that clients get; all of them, _id too, if none is named.
+        /// Fields sent to clients. If empty, all fields are sent, including _id.
         fields: Vec<String> = Vec::new(), FIELDS;
-        /// Their order. Of more documents than the limit the first are given.
+        /// Sort order, applied before the limit.
         sort: Vec<SortField> = Vec::new(), SORT;
-        /// The most documents.
+        /// Maximum number of documents.
         limit: usize = DEFAULT_LIMIT, POSITIVE;
-        /// Whether the snapshot is the first document, or null, and not a list.
+        /// Whether the snapshot is a single document (the first match, or null) instead of a list.
         single: bool = false, BOOLEAN;
     }
 }
 
-/// A field and the value that it must have: `userId={user}`, `open:bool=true`.
+/// An equality condition on a field: `userId={user}`, `open:bool=true`.
 #[derive(Clone, PartialEq)]
 pub struct Condition {
     source: String,
-    /// The field, by its path.
+    /// Dotted path of the field.
     pub field: String,
-    /// The value.
+    /// Value that the field must have.
     pub value: FilterValue,
 }
 
 /// The value of a [`Condition`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum FilterValue {
-    /// A text with variables, which also matches the ObjectId or whole number that it spells.
+    /// A template that matches a string, or the ObjectId or integer with the same spelling.
     Untyped(RoomTemplate),
-    /// A text with variables; a text in any case.
+    /// A template that matches only strings.
     Text(RoomTemplate),
-    /// A text with variables whose outcome is the digits of an id.
+    /// A template that expands to the hex digits of an ObjectId.
     ObjectId(RoomTemplate),
-    /// A whole number.
+    /// An integer.
     Int(i64),
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
 }
 
-/// A field to sort by: `-createdAt` descends.
+/// A field to sort by. A leading `-`, as in `-createdAt`, means descending.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SortField {
-    /// The field, by its path.
+    /// Dotted path of the field.
     pub field: String,
-    /// Whether large values come first.
+    /// Whether larger values come first.
     pub descending: bool,
 }
 
 impl Snapshot {
-    /// The documents of the subscriber in a collection that names users by `userId`.
+    /// Returns a query for the documents in `collection` whose `userId` is the subscriber.
     pub(super) fn for_user(collection: &str) -> Self {
         let filter = Condition::parse("userId={user}").expect("the profile's filter is legal");
         Self {
@@ -77,7 +79,7 @@ impl Snapshot {
         }
     }
 
-    /// Reports what cannot be, given the rooms of its channel.
+    /// Validates the query against the variables of its channel's rooms.
     pub(super) fn check(&self, name: &str, draft: &ChannelBuilder, problems: &mut Problems) {
         let table = format!("channels.{name}.snapshot");
         if self.collection.is_empty() {
@@ -102,7 +104,7 @@ impl Snapshot {
 }
 
 impl Condition {
-    /// Reads `FIELD=VALUE` or `FIELD:KIND=VALUE`; the error says what is wrong with it.
+    /// Parses `FIELD=VALUE` or `FIELD:KIND=VALUE`. The error is a message for the operator.
     pub fn parse(source: &str) -> Result<Self, String> {
         let (left, right) = source.split_once('=').ok_or("has no =")?;
         let (field, kind) = match left.split_once(':') {
@@ -132,7 +134,7 @@ impl Condition {
         })
     }
 
-    /// The field and its value, given the values of the variables.
+    /// Returns the field path and the value with its variables substituted.
     pub fn expand(&self, variable: impl Fn(&str) -> String) -> (String, FieldValue) {
         let value = match &self.value {
             FilterValue::Untyped(template) => FieldValue::Untyped(template.expand(variable)),
@@ -144,7 +146,7 @@ impl Condition {
         (self.field.clone(), value)
     }
 
-    /// The types that the field can match with, as MongoDB's `$type` names them.
+    /// Returns the BSON types that this condition can match, by their `$type` names.
     pub fn bson_types(&self) -> &'static [&'static str] {
         match self.value {
             FilterValue::Untyped(_) => &["string", "objectId", "number"],
@@ -155,7 +157,7 @@ impl Condition {
         }
     }
 
-    /// The variables in the value.
+    /// Returns the variables that occur in the value.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         let template = match &self.value {
             FilterValue::Untyped(template)
@@ -180,7 +182,7 @@ impl fmt::Debug for Condition {
 }
 
 impl SortField {
-    /// Reads a field's name, with `-` before it if large values come first.
+    /// Parses a field path with an optional leading `-` for descending order.
     pub(super) fn parse(source: &str) -> Option<Self> {
         let field = source.strip_prefix('-').unwrap_or(source);
         is_field_path(field).then(|| Self {
@@ -197,7 +199,7 @@ impl fmt::Display for SortField {
     }
 }
 
-/// Whether a text is a field's path: nothing that MongoDB could take for an operator.
+/// Returns whether `path` is a field path that MongoDB cannot mistake for an operator.
 pub(super) fn is_field_path(path: &str) -> bool {
     let is_segment = |step: &str| !step.is_empty() && !step.starts_with('$');
     path.len() <= 255

@@ -1,25 +1,25 @@
-//! A value as its author wrote it: in the TOML file, or as text in the environment.
+//! Unparsed values of settings and their sources.
 
 use std::borrow::Cow;
 use std::fmt;
 
 use toml::{Table, Value};
 
-/// Where a setting was found.
+/// Origin of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     /// The configuration file.
     File,
-    /// The environment variable of this name.
+    /// The named environment variable.
     Env(String),
-    /// The credential of this name.
+    /// The named systemd credential.
     Credential(String),
 }
 
-/// A value that is yet to be read as what its key needs.
+/// A setting's value before it is parsed as the type that its key requires.
 ///
-/// The file must use TOML's own types. The environment knows only text, which therefore also
-/// stands for numbers and truth values, and for a list with commas between its items.
+/// Values in the file must have the proper TOML type. Environment values are strings, which are
+/// also parsed as numbers, booleans or comma-separated lists.
 #[derive(Clone, Copy)]
 pub(super) enum RawSetting<'a> {
     File(&'a Value),
@@ -72,7 +72,7 @@ impl<'a> RawSetting<'a> {
     }
 }
 
-/// Whether a text begins with a bracket that is not that of an IPv6 address.
+/// Returns whether `text` starts with a `[` that does not open an IPv6 address.
 fn is_toml_array(text: &str) -> bool {
     let is_ipv6 = |rest: &str| {
         let address = rest.split([']', '%', '/']).next().unwrap_or_default();
@@ -82,7 +82,7 @@ fn is_toml_array(text: &str) -> bool {
     rest.is_some_and(|rest| !is_ipv6(rest))
 }
 
-/// As it would stand in a configuration file.
+/// Formats the value as TOML.
 impl fmt::Display for RawSetting<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

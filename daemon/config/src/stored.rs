@@ -1,5 +1,4 @@
-//! `[channels.NAME.stored]`: a user's own list of values, such as a watchlist, in an application's
-//! MongoDB.
+//! Settings of `[channels.NAME.stored]`: a per-user list of values in MongoDB, such as a watchlist.
 
 use super::channels::ChannelBuilder;
 use super::keys::settings;
@@ -8,22 +7,23 @@ use super::value_type;
 use super::{Condition, USER_VARIABLE};
 
 settings! {
-    /// Where a user's own values stand.
+    /// Location in MongoDB of the values that a user subscribes to.
     Stored {
-        /// The collection in which the lists are.
+        /// Collection that contains the lists.
         collection: String = String::new(), REQUIRED_COLLECTION;
-        /// Which documents are the user's, whom {user} stands for.
+        /// Conditions that select the user's documents; {user} is the user's id.
         filter: Vec<Condition> = vec![Condition::parse("userId={user}").expect("it is legal")], CONDITIONS;
-        /// Where the values stand in a document: a text, a list of texts, or the field of each item of a list.
+        /// Field that holds the values: a string, a list of strings, or a field of each item in a
+        /// list.
         field: String = String::new(), FIELD;
-        /// Whether clients are subscribed to them as they connect; else they are when they send `subscribe:NAME`
-        /// without values.
+        /// Whether clients are subscribed to these values when they connect. Otherwise that happens
+        /// when they send `subscribe:NAME` without values.
         at_connect: bool = false, BOOLEAN;
     }
 }
 
 impl Stored {
-    /// Reports what cannot be, given the rooms of its channel.
+    /// Validates the settings against the variables of the channel's rooms.
     pub(super) fn check(&self, name: &str, draft: &ChannelBuilder, problems: &mut Problems) {
         let table = format!("channels.{name}.stored");
         for (key, value, allowed) in [

@@ -1,4 +1,4 @@
-//! `[[mongodb.streams]]`: changes in an application's MongoDB that become events.
+//! Settings of `[[mongodb.streams]]`: MongoDB change streams that are turned into events.
 
 use super::defaults::MAIN_NAMESPACE;
 use super::keys::settings;
@@ -7,28 +7,31 @@ use super::value_type;
 use super::{Condition, Config, RoomTemplate};
 
 settings! {
-    /// Changes of a collection that become events.
+    /// A change stream on one collection, and the event that each change becomes.
     Stream {
-        /// Tells it from others, in MongoDB too: under another name it begins anew.
+        /// Unique name of the stream, under which its position is stored in MongoDB. A renamed
+        /// stream starts again from the present.
         name: String = String::new(), STREAM_NAME;
-        /// The collection whose changes are read.
+        /// Collection to watch.
         collection: String = String::new(), REQUIRED_COLLECTION;
-        /// Which changes. Of an update the document is sent as it is when the update is read.
+        /// Operations to watch. For an update, the document is sent as it is at the time the change
+        /// is read.
         operations: Vec<String> = vec!["insert".into()], OPERATIONS;
-        /// What the document must be like after the change; without variables.
+        /// Conditions that the document must meet after the change. Variables are not allowed.
         filter: Vec<Condition> = Vec::new(), CONDITIONS;
-        /// The event that clients get.
+        /// Name of the event sent to clients.
         event: String = String::new(), EVENT_NAME;
-        /// The room that it is sent to; {FIELD} is a field of the document, {a.b} one of a field.
+        /// Room to which the event is sent. {FIELD} is replaced by a field of the document, {a.b}
+        /// by a nested field.
         room: Option<RoomTemplate> = None, OPTIONAL_ROOM;
-        /// The room's namespace.
+        /// Namespace of the room.
         namespace: String = MAIN_NAMESPACE.into(), NAMESPACE;
-        /// The fields of the document that are sent; all of them if none is named.
+        /// Document fields to send. If empty, all fields are sent.
         fields: Vec<String> = Vec::new(), TOP_LEVEL_FIELDS;
     }
 }
 
-/// Reports streams that cannot be.
+/// Validates the `[[mongodb.streams]]` entries.
 pub(super) fn check(config: &Config, problems: &mut Problems) {
     let streams = &config.mongodb.streams;
     for (at, stream) in streams.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! What a node with this configuration would do, in words.
+//! Human-readable summary of a configuration, printed by `tidings check`.
 
 use std::fmt::Write;
 
@@ -7,10 +7,10 @@ use super::{
     AdminUiMode, AuthMode, Channel, Class, ClientIpHeader, Condition, Config, RoomTemplate,
 };
 
-/// The width of the column of subjects.
+/// Width of the label column.
 const LABEL_WIDTH: usize = 13;
 
-/// Says what a node would do, then what may surprise. Secrets are counted, never shown.
+/// Returns a summary of `config` followed by its warnings. Secrets are counted, never printed.
 pub fn describe(config: &Config) -> String {
     let mut out = SummaryWriter(String::new());
     out.section("node", &node(config));
@@ -40,7 +40,7 @@ pub fn describe(config: &Config) -> String {
 struct SummaryWriter(String);
 
 impl SummaryWriter {
-    /// The subject stands before the first line only.
+    /// Writes `lines`, with the section's label in front of the first one.
     fn section(&mut self, section: &str, lines: &[String]) {
         for (at, line) in lines.iter().enumerate() {
             let section = if at == 0 { section } else { "" };
@@ -311,7 +311,7 @@ fn channels(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// What a channel has of MongoDB.
+/// Describes the MongoDB snapshot and stored list of a channel.
 fn channel_mongodb_lines(name: &str, channel: &Channel) -> Vec<String> {
     let of = |collection: &str, filter: &[Condition]| match comma_separated(filter) {
         list if list.is_empty() => collection.to_owned(),

@@ -1,18 +1,19 @@
-//! URLs, some of which open something to whoever knows them.
+//! A URL wrapper that redacts embedded secrets when formatted.
 
 use std::fmt;
 
-/// What stands in the place of a secret.
+/// Replacement for a redacted part.
 const REDACTED: &str = "***";
 
-/// Words that name a secret, in a query's parameter or in a part of a path.
+/// Keywords that mark a query parameter as secret.
 const SECRET_KEYWORDS: [&str; 8] = [
     "token", "secret", "pass", "pwd", "key", "auth", "sig", "cred",
 ];
 
-/// A URL that no log, answer or error can print with its secrets. They stand in the user's part, in
-/// parameters of the query and, for many products, in the path, so what does not read as plain words is
-/// hidden there: `https://app.example/hooks/***?token=***`.
+/// A URL whose secrets are redacted by `Display` and `Debug`.
+///
+/// Secrets occur in the userinfo, in query parameters and, for many services, in the path. Anything
+/// there that does not look like plain words is hidden: `https://app.example/hooks/***?token=***`.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Url(String);
 
@@ -22,7 +23,7 @@ impl Url {
         Self(text.into())
     }
 
-    /// The URL itself, for the place that goes there.
+    /// Returns the unredacted URL, for making the request.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -75,14 +76,14 @@ impl fmt::Debug for Url {
     }
 }
 
-/// Whether a text consists of words and small numbers, as what people name things by does; what is made
-/// at random has digits among its letters, or is longer.
+/// Returns whether `text` consists of words and short numbers. Random tokens are longer or mix
+/// digits and letters.
 fn looks_like_words(text: &str) -> bool {
-    /// The longest word.
+    /// Maximum length of a word.
     const MAX_WORD_LETTERS: usize = 16;
-    /// The longest number, such as a date; behind a word it is shorter.
+    /// Maximum digits of a number on its own (such as a date) and at the end of a word.
     const MAX_DIGITS: (usize, usize) = (8, 4);
-    /// What has no more characters is no secret.
+    /// Parts up to this length are too short to be secrets.
     const MAX_HARMLESS_LEN: usize = 3;
     let mut words = text.split(|c: char| !c.is_ascii_alphanumeric());
     words.all(|word| {
@@ -100,13 +101,13 @@ fn looks_like_words(text: &str) -> bool {
     })
 }
 
-/// Whether a parameter of a query holds a secret, by its name.
+/// Returns whether a query parameter's name suggests that its value is a secret.
 fn is_secret_param_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     SECRET_KEYWORDS.iter().any(|word| name.contains(word)) || ["k", "code"].contains(&&*name)
 }
 
-/// Whether a part of a path is a secret that says so, as in `my-secret-word`.
+/// Returns whether a path segment contains a keyword plus other text, as in `my-secret-word`.
 fn contains_secret_keyword(part: &str) -> bool {
     let part = part.to_ascii_lowercase();
     let mut words = ["token", "secret", "passw"].into_iter();

@@ -1,11 +1,11 @@
-//! The kinds of value that settings have: how each is read, shown and described.
+//! Value types of settings: how each is parsed, displayed and described in errors.
 //!
-//! | module | holds the kinds |
+//! | module | value types |
 //! |---|---|
-//! | `channel` | of channels and events |
-//! | `mongo` | of what an application keeps in MongoDB |
-//! | `web` | of addresses, and of what HTTP is made of |
-//! | `units` | durations and sizes as texts |
+//! | `channel` | channels, rooms and events |
+//! | `mongo` | MongoDB connection strings, collections and fields |
+//! | `web` | addresses, URLs and HTTP names |
+//! | `units` | parsing and formatting of durations and sizes |
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -17,7 +17,7 @@ use toml::Value;
 use super::{AdminUiMode, AuthMode, KeySource, LogFormat, Secret, source::RawSetting};
 use crate::passwords;
 
-/// A kind of lists whose items are read one by one.
+/// Builds the value type of a list whose items are parsed with `$read`.
 macro_rules! list {
     ($allowed:expr, $read:expr $(,)?) => {
         $crate::value_type::ValueType {
@@ -28,14 +28,14 @@ macro_rules! list {
     };
 }
 
-/// A kind of visible texts that pass a test.
+/// Builds the value type of a printable ASCII string that satisfies a predicate.
 macro_rules! such {
     ($allowed:expr, $is_one:expr $(,)?) => {
         $crate::value_type::ValueType::text($allowed, |raw| $crate::value_type::such(raw, $is_one))
     };
 }
 
-/// A kind of what may be there or not, for which "" stands.
+/// Builds the value type of an optional value, where `""` means `None`.
 macro_rules! optional {
     ($allowed:expr, $read:expr $(,)?) => {
         $crate::value_type::ValueType {
@@ -62,16 +62,16 @@ pub(super) use web::{
     OPTIONAL_ADDRESS, OPTIONAL_HOST, ORIGINS, SEEDS, TRANSPORTS, URL, URL_PATH,
 };
 
-/// A kind of value.
+/// Parser, formatter and description for one type of setting.
 pub(super) struct ValueType<T> {
-    /// What is allowed, as the end of "must be …".
+    /// Description of the valid values, worded to follow "must be".
     pub(super) allowed: &'static str,
     pub(super) read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
     pub(super) show: fn(&T) -> Value,
 }
 
 impl<T: Display> ValueType<T> {
-    /// One whose values are shown as texts.
+    /// Creates a value type that is displayed as a TOML string.
     const fn text(
         allowed: &'static str,
         read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
@@ -84,7 +84,7 @@ impl<T: Display> ValueType<T> {
     }
 }
 
-/// A value is not of its kind; sometimes there is more to say about why.
+/// Error for a value that does not fit its type, with optional detail.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct InvalidValue(pub(super) Option<String>);
 
@@ -130,7 +130,7 @@ pub(super) const SIZE: ValueType<usize> = ValueType {
     show: show_size,
 };
 
-/// hyper needs 8 KiB to read a head.
+/// The lower bound is hyper's minimum buffer size for request headers, 8 KiB.
 pub(super) const HEADER_SIZE: ValueType<usize> = ValueType {
     allowed: "a size from \"8KiB\" to \"1MiB\", or bytes",
     read: |raw| {
@@ -336,7 +336,7 @@ fn unless_empty<T>(
     }
 }
 
-/// A name, or which of its characters it may not have.
+/// Parses a printable ASCII name. The error identifies the first invalid character.
 fn parse_name(raw: RawSetting<'_>) -> Result<String, InvalidValue> {
     let bad_char = |text: &str| text.chars().find(|c| !c.is_ascii_graphic());
     let bad_char = raw.text().and_then(bad_char);
@@ -400,7 +400,7 @@ fn show_list<T: Display>(values: &[T]) -> Value {
 }
 
 trait OrInvalid<T> {
-    /// The value, or a refusal with nothing to add.
+    /// Converts `None` into an `InvalidValue` without detail.
     fn or_invalid(self) -> Result<T, InvalidValue>;
 }
 

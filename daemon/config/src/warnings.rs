@@ -1,11 +1,11 @@
-//! What is allowed and yet deserves a warning.
+//! Warnings about settings that are valid but risky.
 
 use std::net::SocketAddr;
 
 use super::{AdminUiMode, AuthMode, Class, Config, Origin};
 
 impl Config {
-    /// What is allowed and yet may surprise: for the log at start, and for `tidings check`.
+    /// Returns warnings about valid but risky settings, for the startup log and `tidings check`.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.remarks.clone();
         let exposed = !is_loopback(self.listen.public);
@@ -58,12 +58,13 @@ impl Config {
         warnings
     }
 
-    /// Whether the public listener speaks TLS.
+    /// Returns whether the public listener uses TLS.
     pub fn uses_tls(&self) -> bool {
         self.tls.is_some() || !self.acme.domains.is_empty()
     }
 
-    /// Whether the private listener speaks TLS too: it does wherever others could listen in.
+    /// Returns whether the private listener uses TLS: if a certificate is configured and it is not
+    /// on loopback.
     pub fn private_uses_tls(&self) -> bool {
         self.uses_tls() && !is_loopback(self.listen.private)
     }

@@ -1,13 +1,16 @@
-//! PURE: lines of a log. Names, reasons and errors in them come from outside, and none of these may look
-//! like another line, or like another place in its own.
+//! PURE: escaping that prevents log injection.
+//!
+//! Names, reasons and errors in a log line come from outside. They must not be able to forge
+//! another line, or to appear elsewhere in their own.
 
 use std::{borrow::Cow, fmt::Write};
 
-/// Bytes of the longest line: journald parts longer ones, and what follows would stand alone.
+/// Maximum length of a log line. journald splits longer ones, and the rest would look like a
+/// separate entry.
 pub const MAX_LINE_BYTES: usize = 16 << 10;
 
-/// A text in which nothing ends the line, moves a terminal's cursor or turns the order of letters. Such
-/// characters are written as JSON would have them, so that a line of JSON stays that.
+/// Escapes characters that end a line, move the terminal's cursor or change the text direction.
+/// Uses JSON escapes, so a JSON log line stays valid.
 pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(needs_escape) {
         return Cow::Borrowed(text);
@@ -17,7 +20,7 @@ pub fn escape(text: &str) -> Cow<'_, str> {
         match ch {
             '\n' => line.push_str("\\n"),
             '\r' => line.push_str("\\r"),
-            // All of these have four digits at most.
+            // All of these code points fit in four hex digits.
             _ if needs_escape(ch) => {
                 let _ = write!(line, "\\u{:04x}", u32::from(ch));
             }
@@ -27,9 +30,9 @@ pub fn escape(text: &str) -> Cow<'_, str> {
     Cow::Owned(line)
 }
 
-/// The same, and no longer than `longest` bytes, nor much shorter than these if it was.
+/// Like [`escape`], but truncates the result to `max_len` bytes, ending in an ellipsis.
 pub fn escape_truncated(text: &str, max_len: usize) -> Cow<'_, str> {
-    /// Shows that something is missing.
+    /// Marks a truncated line.
     const ELLIPSIS: &str = "…";
     let line = escape(text);
     if line.len() <= max_len {
@@ -42,7 +45,8 @@ pub fn escape_truncated(text: &str, max_len: usize) -> Cow<'_, str> {
     Cow::Owned(format!("{}{ELLIPSIS}", &line[..end]))
 }
 
-/// Controls but for the tab, what Unicode ends lines with, and what turns the direction of a text.
+/// Returns whether `ch` is a control character other than tab, a Unicode line separator, or a
+/// bidirectional control.
 fn needs_escape(ch: char) -> bool {
     let is_control = ch.is_control() && ch != '\t';
     let ends_line = matches!(ch, '\u{2028}' | '\u{2029}');

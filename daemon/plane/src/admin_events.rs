@@ -1,11 +1,11 @@
-//! What shards tell while somebody looks by the admin UI. While nobody does, they tell nothing.
+//! Events that shards report to the Admin UI, only while an admin is connected.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `note` | PURE: what has happened, and the events that it becomes |
-//! | `view` | PURE: a socket as the page shows it |
-//! | `redact` | PURE: what is left out of it |
-//! | `bucket` | PURE: so many things in a second |
+//! | `event` | PURE: admin events, and their conversion to Socket.IO events |
+//! | `view` | PURE: a socket as the Admin UI displays it |
+//! | `redact` | PURE: removes secrets from a handshake |
+//! | `token_bucket` | PURE: rate limiter |
 
 mod event;
 mod redact;
@@ -21,22 +21,22 @@ pub(crate) use event::{AdminEventKind, SocketName, truncated_data, truncated_eve
 pub(crate) use token_bucket::TokenBucket;
 pub use view::AdminSocketView;
 
-/// Sockets that one look shows: pages do not take many more.
+/// Maximum number of sockets in one listing; the Admin UI cannot handle many more.
 pub const MAX_LISTED_SOCKETS: usize = 1000;
 
-/// Notes that wait; what comes beyond is lost, and looked up anew.
+/// Capacity of the queue. On overflow, events are dropped and the Admin UI reloads its state.
 const QUEUE_CAPACITY: usize = 4096;
 
-/// Where shards leave their notes.
+/// Bounded queue of events from the shards to the Admin UI.
 pub struct AdminEventQueue {
-    /// The namespace of those who look.
+    /// The Admin UI's own namespace.
     pub namespace: String,
     sender: mpsc::Sender<AdminEvent>,
     overflowed: AtomicBool,
 }
 
 impl AdminEventQueue {
-    /// A place for notes, and the way to take them.
+    /// Creates the queue and its receiver.
     pub fn new(namespace: String) -> (Self, mpsc::Receiver<AdminEvent>) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let overflowed = AtomicBool::new(false);
@@ -48,22 +48,22 @@ impl AdminEventQueue {
         (sender, receiver)
     }
 
-    /// Takes a note of a shard; false if there is no room.
+    /// Queues an event. Returns `false` if the queue is full.
     pub(crate) fn try_send(&self, event: AdminEvent) -> bool {
         self.sender.try_send(event).is_ok()
     }
 
-    /// Whether few notes wait, so that more may come than must.
+    /// Returns whether the queue is less than half full, so that optional events may be added.
     pub(crate) fn has_spare_capacity(&self) -> bool {
         self.sender.capacity() > QUEUE_CAPACITY / 2
     }
 
-    /// What is shown is not all right any more.
+    /// Records that a state change was dropped, which leaves the Admin UI out of date.
     pub(crate) fn mark_overflowed(&self) {
         self.overflowed.store(true, Relaxed);
     }
 
-    /// Whether it was so since this was asked last.
+    /// Returns and clears the overflow flag.
     pub fn take_overflowed(&self) -> bool {
         self.overflowed.swap(false, Relaxed)
     }

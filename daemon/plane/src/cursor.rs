@@ -1,20 +1,23 @@
-//! The cursor: what a client keeps as its offset and returns after a drop. [`slot`] names the places
-//! that it consists of, `room` the rooms of the log.
+//! The recovery cursor, which a client stores as its offset and presents when it reconnects.
+//! [`slot`] defines log positions, and [`room`] the keys of rooms in the log.
 //!
-//! It says for each slot up to where everything has been sent on this socket. Its text is the last
-//! argument of every recoverable event, so it is short, and safe in JSON and in URLs:
+//! For each slot, the cursor holds the position up to which everything was sent on this socket. It
+//! is the last argument of every recoverable event, so its encoding is short, and safe in JSON and
+//! URLs:
 //!
 //! ```text
-//! cursor  = "1" [ entry *( "~" entry ) ] [ "!" place ]    ; "1" is the version
-//! entry   = slot place
-//! place   = seq [ "." counter "." random ]
+//! cursor   = "1" [ entry *( "~" entry ) ] [ "!" position ]    ; "1" is the version
+//! entry    = slot position
+//! position = seq [ "." counter "." random ]
 //! ```
 //!
-//! `slot` is two digits; the others are as long as they need be. A digit is six bits in the
-//! alphabet of base64url, the highest first. A place without an epoch has that of the place before
-//! it. Slots rise; there is one text per cursor. What follows the `!` is where the socket's record
-//! was written last, in the slot of its user; it is left out where the entry of that slot says as
-//! much, as it does for a user's own rooms: so the text is the same for all of a room's members.
+//! `slot` has two digits, and the other numbers as few as possible. A digit is six bits in the
+//! base64url alphabet, most significant first. A position without an epoch inherits that of the
+//! previous position. Slots are ascending, and each cursor has exactly one encoding.
+//!
+//! The position after `!` is the last write of the socket's record, in its user's slot. It is
+//! omitted if that slot's entry implies it, as for a user's own rooms, so that all members of a
+//! room can share one encoded frame.
 
 pub mod room;
 pub mod slot;
@@ -27,36 +30,36 @@ const FIELD_SEPARATOR: char = '.';
 const RECORD_POSITION_PREFIX: char = '!';
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const BITS_PER_DIGIT: u32 = 6;
-/// Digits of the largest `u64`.
+/// Number of digits in `u64::MAX_HELLO_BYTES`.
 const MAX_DIGITS: usize = 11;
 const SLOT_DIGITS: usize = 2;
-/// One entry at its longest: slot, three numbers, two dots and the separator.
+/// Maximum length of an entry: slot, three numbers, two dots and the separator.
 const MAX_ENTRY_LEN: usize = SLOT_DIGITS + 3 * MAX_DIGITS + 3;
-/// Nothing longer is looked at: it cannot be a cursor.
+/// Maximum length of an encoded cursor. Longer input is rejected without parsing.
 pub const MAX_ENCODED_LEN: usize = 1 + (SLOTS + 1) * MAX_ENTRY_LEN;
 
-/// For each slot that a socket has heard of, up to where everything has been sent to it.
+/// The position in each slot up to which all events were sent to a socket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
-    /// Rising by slot, at most one per slot; a socket has few.
+    /// Sorted by slot, at most one per slot. A socket has only a few.
     entries: Vec<(SlotNo, Position)>,
-    /// Where its record was written last, if no entry says as much.
+    /// Position of the last write of the socket's record, unless an entry implies it.
     record_position: Option<Position>,
 }
 
-/// Why a text is not a cursor. Nothing was changed.
+/// Error from decoding a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CursorError {
-    /// Longer than any cursor.
+    /// The input is longer than any cursor.
     #[error("the offset has {0} bytes, at most {MAX_ENCODED_LEN} are allowed")]
     TooLong(usize),
-    /// Not a text that `encode` makes.
+    /// The input is not something that `encode` produces.
     #[error("the offset is not one that this service gave out")]
     Malformed,
 }
 
 impl Cursor {
-    /// The cursor of a socket that has been sent nothing recoverable.
+    /// Creates the cursor of a socket that has received no recoverable events.
     pub const fn new() -> Self {
         Self {
             entries: Vec::new(),
@@ -64,7 +67,7 @@ impl Cursor {
         }
     }
 
-    /// A cursor of one slot.
+    /// Creates a cursor with one entry.
     pub fn single(offset: Offset) -> Self {
         Self {
             entries: vec![(offset.slot, offset.position)],
@@ -72,8 +75,8 @@ impl Cursor {
         }
     }
 
-    /// Everything in the slot up to the position has been sent. It takes the place of the one
-    /// before, also where its epoch is lower: that of a branch that was dropped may be higher.
+    /// Sets the position of a slot. Replaces the previous one even if the new epoch is lower,
+    /// because the previous one may be from a dropped branch.
     pub fn set(&mut self, slot: SlotNo, position: Position) {
         match self.entries.binary_search_by_key(&slot, |entry| entry.0) {
             Ok(at) => self.entries[at].1 = position,
@@ -81,7 +84,7 @@ impl Cursor {
         }
     }
 
-    /// Up to where everything in the slot has been sent, if anything has.
+    /// Returns the position of a slot, if any of its events were sent.
     pub fn position(&self, slot: SlotNo) -> Option<Position> {
         let at = self
             .entries
@@ -90,13 +93,13 @@ impl Cursor {
         Some(self.entries[at].1)
     }
 
-    /// Whether it is just this offset.
+    /// Returns whether the cursor consists of only this offset.
     pub fn is_exactly(&self, offset: Offset) -> bool {
         self.entries == [(offset.slot, offset.position)] && self.record_position.is_none()
     }
 
-    /// The record was written here, in its slot: said unless the slot's entry says as much. One of another epoch
-    /// does not, as it may be on a branch without the record.
+    /// Sets the position of the record's last write in `slot`, unless the slot's entry implies it.
+    /// An entry of another epoch does not, because it may be on a branch without the record.
     pub fn set_record_position(&mut self, slot: SlotNo, record_position: Option<Position>) {
         let known = self.position(slot);
         let is_implied = |record_position: &Position| {
@@ -108,24 +111,24 @@ impl Cursor {
             record_position.filter(|record_position| !is_implied(record_position));
     }
 
-    /// Where the record, which is in the slot, was written last when this was sent.
+    /// Returns the position that the record in `slot` had reached when this cursor was sent.
     pub fn record_position(&self, slot: SlotNo) -> Option<Position> {
         self.record_position.or_else(|| self.position(slot))
     }
 
-    /// All positions, rising by slot.
+    /// Iterates over the positions in slot order.
     pub fn iter(&self) -> impl Iterator<Item = (SlotNo, Position)> + '_ {
         self.entries.iter().copied()
     }
 
-    /// The text for the client.
+    /// Encodes the cursor for the client.
     pub fn encode(&self) -> String {
         let mut text = String::with_capacity(16 + 8 * self.entries.len());
         encode(&self.entries, self.record_position, &mut text);
         text
     }
 
-    /// Reads a text that a client returned. Accepts exactly what `encode` makes.
+    /// Decodes a cursor from a client. Accepts only the canonical form that `encode` produces.
     pub fn decode(text: &str) -> Result<Self, CursorError> {
         if text.len() > MAX_ENCODED_LEN {
             return Err(CursorError::TooLong(text.len()));
@@ -150,14 +153,15 @@ impl FromIterator<(SlotNo, Position)> for Cursor {
 }
 
 impl Offset {
-    /// The text of a cursor of this one offset, with a single allocation: made for each emit.
+    /// Encodes this offset as a cursor. Allocates only once, because it runs for every recoverable
+    /// emit.
     pub fn encode(&self) -> String {
         let mut text = String::with_capacity(1 + MAX_ENTRY_LEN);
         encode(&[(self.slot, self.position)], None, &mut text);
         text
     }
 
-    /// Reads a text of one offset.
+    /// Decodes a cursor that consists of exactly one offset.
     pub fn decode(text: &str) -> Result<Self, CursorError> {
         let cursor = Cursor::decode(text)?;
         match (&cursor.entries[..], cursor.record_position) {
@@ -195,7 +199,7 @@ fn push_position(Position { epoch, seq }: Position, last: Option<EpochId>, text:
     }
 }
 
-/// Lenient about what has several spellings; the caller compares with the one that `encode` makes.
+/// Parses leniently. The caller rejects non-canonical forms by encoding the result again.
 fn parse(text: &str) -> Option<Cursor> {
     let body = text.strip_prefix(char::from(VERSION))?;
     let (entries, written) = match body.split_once(RECORD_POSITION_PREFIX) {
@@ -364,7 +368,7 @@ mod tests {
             (3, at(2, 10), false),
             (3, at(2, 9), false),
             (3, at(2, 11), true),
-            // On a branch that the entry's may not have grown from.
+            // The entry's branch may not descend from this one.
             (3, at(1, 9), true),
             (4, at(1, 1), true),
         ] {
@@ -391,22 +395,22 @@ mod tests {
     #[test]
     fn malformed_cursors_are_rejected() {
         let refused = [
-            "",                   // nothing
-            "2AAA.B.B",           // another version
-            "1AAA",               // no epoch to take over
-            "1AAA.B",             // half an epoch
+            "",                   // empty
+            "2AAA.B.B",           // unknown version
+            "1AAA",               // no epoch to inherit
+            "1AAA.B",             // incomplete epoch
             "1AAA.B.B.B",         // too many parts
-            "1AA.B.B",            // no number
-            "1EAB.B.B",           // no such slot
-            "1AAB.B.B~",          // an entry missing
-            "1ABB.B.B~AAB",       // slots fall
-            "1ABB.B.B~ABB",       // a slot twice
-            "1AAAB.B.B",          // a leading zero
-            "1AAB.B.B~ABB.B.B",   // an epoch repeated
-            "1AAB.B.Q__________", // a number too large
-            "1AAB.B.B!",          // no place behind the mark
-            "1!B",                // no epoch to take over
-            "1AAB.B.B!B!B",       // two of them
+            "1AA.B.B",            // no sequence number
+            "1EAB.B.B",           // slot out of range
+            "1AAB.B.B~",          // missing entry
+            "1ABB.B.B~AAB",       // descending slots
+            "1ABB.B.B~ABB",       // duplicate slot
+            "1AAAB.B.B",          // leading zero
+            "1AAB.B.B~ABB.B.B",   // redundant epoch
+            "1AAB.B.Q__________", // number overflows
+            "1AAB.B.B!",          // no position after `!`
+            "1!B",                // no epoch to inherit
+            "1AAB.B.B!B!B",       // two record positions
             "1AA\u{e9}.B.B",      // not ASCII
             "1A\u{e9}A.B.B",      // not ASCII at the end of the slot
         ];

@@ -1,4 +1,4 @@
-//! An event on its way: what a backend or a client asked for, and what the shards deliver.
+//! Event types, from an emit request to the encoded frames that shards deliver.
 
 pub(crate) mod length_prefixed;
 mod room;
@@ -25,137 +25,137 @@ use crate::{
 use length_prefixed::{put_list, take_each, take_list, take_string};
 pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
 
-/// A namespace's number on this node.
+/// Node-local id of a namespace.
 pub type NamespaceId = u32;
 
-/// The room of everybody in a namespace. Clients and backends cannot name it.
+/// The implicit room of all sockets in a namespace. Its name is invalid for clients and backends.
 pub const BROADCAST_ROOM: &str = "";
 
-/// How long an emit's id is known: a repeat within it is not sent again.
+/// How long an emit's id is remembered. A retry within this window is not delivered again.
 pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(120);
 
-/// What the ids of emits begin with that are changes in a database.
+/// Prefix of the ids of emits that come from database changes.
 pub const CHANGE_ID_PREFIX: &str = "change:";
 
-/// Whether an emit's id says that it is a change, which may be emitted by two nodes.
+/// Returns whether an emit id denotes a database change, which two nodes may both emit.
 pub(crate) fn is_change_id(id: &str) -> bool {
     id.starts_with(CHANGE_ID_PREFIX)
 }
 
-/// What a room promises to its members.
+/// The delivery guarantee of a room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoomClass {
     /// At most once, in order, while connected.
     Live,
-    /// The newest value, at most one per interval.
+    /// Only the newest value, at most one per interval.
     Conflated(Duration),
-    /// Every event, also those missed while away for less than the window.
+    /// Every event, including those missed during a disconnect shorter than the recovery window.
     Recoverable,
 }
 
-/// An event as it was asked for: name, arguments, attachments.
+/// A Socket.IO event before encoding.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// The event's name.
+    /// Event name.
     pub name: String,
-    /// Its arguments, each a JSON text.
+    /// Arguments, each as raw JSON.
     pub args: Vec<Box<RawValue>>,
-    /// The bytes that placeholders in the arguments stand for.
+    /// Binary attachments that placeholders in `args` refer to.
     pub attachments: Vec<Bytes>,
 }
 
-/// An event and where it shall go.
+/// A request to emit an event to rooms.
 #[derive(Clone, Debug)]
 pub struct EmitRequest {
-    /// The namespace's name.
+    /// Namespace name.
     pub namespace: String,
-    /// The rooms; empty means everybody in the namespace.
+    /// Target rooms; empty for the whole namespace.
     pub rooms: Vec<String>,
-    /// Members of these rooms are left out. A socket's id is a room, too.
+    /// Rooms whose members are excluded. A socket id also counts as a room.
     pub except: Vec<String>,
-    /// The event.
+    /// The event to emit.
     pub event: Event,
-    /// Whether it may be dropped for a client that cannot take it now.
+    /// Whether the event may be dropped for a client that is not writable.
     pub volatile: bool,
     /// The caller's idempotency key.
     pub id: Option<String>,
-    /// Whether it is for this node's clients only.
+    /// Whether to deliver only to this node's clients.
     pub local: bool,
 }
 
-/// How the shards treat an emit.
+/// Delivery mode of an emit.
 #[derive(Clone, Debug)]
 pub(crate) enum Delivery {
     Live,
     Volatile,
-    /// The newest per room; `stamp` orders the node's values of that room.
+    /// Only the newest value per room is delivered; `stamp` orders the room's values on this node.
     Conflated {
         stamp: u64,
         interval: Duration,
-        /// Names the value in an outbox, so that a newer one replaces it.
+        /// Conflation key: in an outbox, a newer value replaces one with the same key.
         key: u64,
     },
     /// A committed entry of a recoverable room.
     Recoverable {
-        /// Where it stands in the history.
+        /// The entry's location in the log.
         offset: Offset,
-        /// The emit's id if that went to many rooms: a socket gets one of their entries.
+        /// The emit's id, if it was copied to many rooms. A socket gets only one of the copies.
         copy_id: Option<Bytes>,
     },
     /// Each member's acknowledgement is collected.
     Acknowledged(Arc<AckRequest>),
 }
 
-/// An emit that waits for acknowledgements.
+/// State shared by the shards that deliver an emit with acknowledgements.
 #[derive(Debug)]
 pub(crate) struct AckRequest {
-    /// The packet id, the same for all receivers.
+    /// Packet id, identical for all recipients.
     pub(crate) id: u64,
-    /// Where shards report receivers and answers.
+    /// Channel on which shards report recipients and acknowledgements.
     pub(crate) reports: mpsc::UnboundedSender<AckReport>,
 }
 
-/// What a shard tells the collector of an [`AckCall`].
+/// A shard's report to the collector of an `AckRequest`.
 #[derive(Debug)]
 pub(crate) enum AckReport {
-    /// The shard has sent it to these sockets.
+    /// The shard sent the emit to these sockets.
     Sent(Vec<Arc<str>>),
-    /// A socket answered.
+    /// A socket acknowledged.
     Acked(ClientAck),
-    /// A socket left without an answer.
+    /// A socket disconnected without acknowledging.
     Disconnected(Arc<str>),
 }
 
-/// The id of a socket, the JSON array that it answered with, and its attachments.
+/// A client's acknowledgement: socket id, JSON array of arguments, and attachments.
 pub type ClientAck = (Arc<str>, String, Vec<Bytes>);
 
-/// An emit as shards get it.
+/// An encoded emit, ready for delivery by shards.
 #[derive(Debug)]
 pub struct Emit {
     pub(crate) namespace: NamespaceId,
-    /// At least one; [`EVERYBODY`] for a broadcast.
+    /// Never empty; `BROADCAST_ROOM` for a broadcast.
     pub(crate) rooms: Vec<Arc<str>>,
     pub(crate) except: Vec<Arc<str>>,
     pub(crate) body: EncodedEvent,
     pub(crate) delivery: Delivery,
 }
 
-/// An event encoded once for all its receivers.
+/// An event's frames, encoded once and shared by all recipients.
 #[derive(Debug)]
 pub(crate) struct EncodedEvent {
-    /// When this node began to send it.
+    /// When this node started delivering the event.
     started_at: Instant,
     template: EventTemplate,
     plain_frames: Vec<Frame>,
-    /// For clients with a `pid` when the event ends in a string: such a client takes any last
-    /// string for its offset, so a `null` follows.
+    /// Frames with a trailing `null`, present if the last argument is a string. A client with a
+    /// `pid` would otherwise take that string for its offset.
     pid_frames: Option<Vec<Frame>>,
-    /// With the single-slot cursor of a recoverable entry.
+    /// Frames with the single-slot cursor of a recoverable entry.
     offset_frames: Option<Vec<Frame>>,
 }
 
 impl EncodedEvent {
-    /// Encodes an event without acknowledgement.
+    /// Encodes an event that requests no acknowledgement.
     pub(crate) fn new(namespace: &str, event: &Event, offset: Option<Offset>) -> Self {
         let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
         let template = EventTemplate::new(namespace, &event.name, &args, &event.attachments);
@@ -173,8 +173,8 @@ impl EncodedEvent {
         }
     }
 
-    /// Encodes an event that asks for an acknowledgement. Its last argument at the client is the
-    /// function, so that no string can be taken for an offset.
+    /// Encodes an event that requests an acknowledgement. The client sees the callback as the last
+    /// argument, so it cannot mistake a string for an offset.
     pub(crate) fn with_ack(namespace: &str, event: &Event, id: u64) -> Self {
         let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
         let (name, attachments) = (&event.name, &event.attachments);
@@ -188,12 +188,12 @@ impl EncodedEvent {
         }
     }
 
-    /// Whether this is what is sent for an event.
+    /// Returns whether these frames encode `event`.
     pub(crate) fn encodes(&self, event: &Event) -> bool {
         self.event().to_bytes() == event.to_bytes()
     }
 
-    /// The event itself again, for another node.
+    /// Reconstructs the event, for sending to a peer.
     pub(crate) fn event(&self) -> Event {
         let (name, args) = self.template.event();
         Event {
@@ -203,48 +203,49 @@ impl EncodedEvent {
         }
     }
 
-    /// When this node began to send it: a recoverable event once it is committed.
+    /// Returns when this node started delivering the event; for a recoverable event, that is after
+    /// its commit.
     pub(crate) fn started_at(&self) -> Instant {
         self.started_at
     }
 
-    /// The frames for a client without a `pid`.
+    /// Returns the frames for a client without a `pid`.
     pub(crate) fn plain_frames(&self) -> &[Frame] {
         &self.plain_frames
     }
 
-    /// The frames of a live event for a client with a `pid`.
+    /// Returns the frames of a live event for a client with a `pid`.
     pub(crate) fn pid_frames(&self) -> &[Frame] {
         self.pid_frames.as_deref().unwrap_or(&self.plain_frames)
     }
 
-    /// Whether clients with a `pid` get other frames than those without.
+    /// Returns whether clients with a `pid` need different frames.
     pub(crate) fn has_distinct_pid_frames(&self) -> bool {
         self.pid_frames.is_some()
     }
 
-    /// The frames with the cursor of just this entry.
+    /// Returns the frames whose cursor is exactly this entry's offset.
     pub(crate) fn offset_frames(&self) -> Option<&[Frame]> {
         self.offset_frames.as_deref()
     }
 
-    /// The frames with any cursor.
+    /// Encodes frames that end in `cursor`.
     pub(crate) fn frames_with_cursor(&self, cursor: &Cursor) -> Vec<Frame> {
         self.template.frames(Some(&cursor_arg(&cursor.encode())))
     }
 }
 
-/// A cursor's text as a JSON argument; it needs no escapes.
+/// Quotes an encoded cursor as a JSON string. It never needs escaping.
 fn cursor_arg(cursor: &str) -> String {
     format!("\"{cursor}\"")
 }
 
-/// Room names as shards get them.
+/// Deduplicates room names. An empty list becomes `BROADCAST_ROOM`.
 pub(crate) fn room_names(rooms: &[String]) -> Vec<Arc<str>> {
     if rooms.is_empty() {
         return vec![Arc::from(BROADCAST_ROOM)];
     }
-    /// So many are compared faster than hashed.
+    /// Up to this many rooms, a linear search is faster than hashing.
     const MAX_LINEAR_SEARCH: usize = 16;
     let mut names: Vec<Arc<str>> = Vec::with_capacity(rooms.len());
     let mut seen = HashSet::new();
@@ -262,7 +263,7 @@ pub(crate) fn room_names(rooms: &[String]) -> Vec<Arc<str>> {
 
 #[cfg(test)]
 impl Event {
-    /// One with these arguments.
+    /// Creates an event from raw JSON arguments.
     pub(crate) fn for_test(name: &str, args: &[&str]) -> Self {
         let args = args.iter().map(|arg| (*arg).to_owned());
         Self {
@@ -277,7 +278,7 @@ impl Event {
 
 #[cfg(test)]
 impl Emit {
-    /// One to a room of the main namespace.
+    /// Creates an emit to one room of the main namespace.
     pub(crate) fn for_test(event: &Event, room: &str, delivery: Delivery) -> Self {
         Self {
             namespace: 0,
@@ -289,27 +290,27 @@ impl Emit {
     }
 }
 
-/// The version of the stored form of an event.
+/// Format version of a serialized event.
 const STORED_VERSION: u8 = 1;
 
 impl Event {
-    /// The form in which history keeps an event: a version byte, then name, arguments and
-    /// attachments, each list with its count and each item with its length (32 bits, big-endian).
+    /// Serializes the event for the log: a version byte, then name, arguments and attachments as
+    /// lists. Each list has a count and each item a length (32 bits, big-endian).
     pub(crate) fn to_bytes(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(self.stored_len());
         self.write_to(&mut bytes);
         bytes.into()
     }
 
-    /// Bytes of that form.
+    /// Returns the length of the output of `to_bytes`.
     pub(crate) fn stored_len(&self) -> usize {
         let args = self.args.iter().map(|arg| arg.get().len());
         let parts = args.chain(self.attachments.iter().map(Bytes::len));
-        // The version, three counts, and each part behind its length.
+        // Version, three counts, and each item with its length prefix.
         1 + 3 * 4 + 4 + self.name.len() + parts.map(|len| 4 + len).sum::<usize>()
     }
 
-    /// Writes that form behind what there is.
+    /// Appends the serialized event to `bytes`.
     pub(crate) fn write_to(&self, bytes: &mut impl BufMut) {
         bytes.put_u8(STORED_VERSION);
         put_list(bytes, std::iter::once(self.name.as_bytes()));
@@ -318,7 +319,8 @@ impl Event {
         put_list(bytes, attachments.map(|attachment| &attachment[..]));
     }
 
-    /// Reads what [`Event::to_bytes`] wrote; nothing if it is damaged or of another version.
+    /// Decodes the output of [`Event::to_bytes`]. Returns `None` if it is corrupt or has another
+    /// version.
     pub(crate) fn from_bytes(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
         if rest.try_get_u8() != Ok(STORED_VERSION) {
@@ -335,11 +337,13 @@ impl Event {
     }
 }
 
-/// Arguments as they were written, but for `{"base64": …}` in the place of binary values, which JSON
-/// cannot carry. They are never parsed into values: those hold less than clients and backends write.
+/// Replaces attachment placeholders in `args` with `{"base64": …}`, leaving the rest verbatim.
+/// Arguments are not parsed into values, which cannot represent all the JSON that clients and
+/// backends send.
 ///
-/// An attachment may be named more than once, but no client library does so: placeholders beyond a few times
-/// all that is attached stay as they are, or a few bytes would become gigabytes.
+/// An attachment may be referenced more than once, though no client library does so. To prevent
+/// amplification, placeholders are left in place once the output reaches a few times the
+/// attachments' total size.
 pub fn inline_attachments(
     args: impl IntoIterator<Item = Box<RawValue>>,
     attachments: &[Bytes],
@@ -429,7 +433,7 @@ mod tests {
             prop_assert_eq!(format!("{:?}", body.event()), format!("{event:?}"));
         }
 
-        /// Names of attachments that stand in their place again and again make no gigabytes.
+        /// Repeated placeholders must not amplify a small input.
         #[test]
         fn inlining_memory_is_bounded(
             text in tidings_bounds::json(&["_placeholder", "num"]),

@@ -1,9 +1,10 @@
-//! What decides over a client: the trait [`Handler`] and what it sees and may do.
+//! The [`Handler`] trait, through which the application authorizes clients and handles their
+//! events.
 //!
-//! [`Handler::connect`] runs on the control plane and may take its time. The others run on a
-//! shard's thread between two packets: they decide at once and leave what takes longer to
-//! [`Effect::Later`]. What they ask for is carried out after they return; if they panic,
-//! none of it is, and their connection is closed.
+//! [`Handler::connect`] runs on the control plane and may wait. The other methods run on a shard's
+//! thread between two packets: they must return at once and leave slow work to `Effect::Spawn`.
+//! Their effects are applied after they return. If they panic, no effect is applied and the
+//! connection is closed.
 
 use std::{future::Future, net::IpAddr, pin::Pin, sync::Arc};
 
@@ -20,280 +21,284 @@ use crate::{
     },
 };
 
-/// A future that may move between the control plane's threads.
+/// A boxed future that can run on the control plane.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What a namespace offers.
+/// Properties of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamespaceRules {
-    /// Whether it has recoverable rooms, so that its clients get a `pid`.
+    /// Whether the namespace has recoverable rooms, so that its clients get a `pid`.
     pub recoverable: bool,
-    /// Whether its name is the operator's, of which there are few. What clients make up is forgotten when
-    /// they have gone.
+    /// Whether the namespace is configured by name. Dynamic namespaces are removed with their last
+    /// socket.
     pub is_static: bool,
 }
 
-/// Decides what clients may do.
+/// Application logic for clients: admission, room classes and events.
 pub trait Handler: Send + Sync + 'static {
-    /// The rules of a namespace; `None` if there is no such namespace.
+    /// Returns the properties of a namespace, or `None` if it does not exist.
     fn namespace(&self, name: &str) -> Option<NamespaceRules>;
 
-    /// What a room promises.
+    /// Returns the delivery guarantee of a room.
     fn class(&self, namespace: &str, room: &str) -> RoomClass;
 
-    /// Whether members of a room are told which users come and go.
+    /// Returns whether a room's members are notified when users join and leave.
     fn has_presence(&self, _namespace: &str, _room: &str) -> bool {
         false
     }
 
-    /// Whether a client may join a namespace, and as whom.
+    /// Authenticates a client and decides whether it may join a namespace.
     fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>>;
 
-    /// The same at once, on the shard's thread, if nothing has to be waited for; else `None`, and
-    /// [`Handler::connect`] is asked.
+    /// Synchronous fast path for [`Handler::connect`], run on the shard's thread. Returns `None` if
+    /// the decision needs to wait, in which case `connect` is called.
     fn connect_now(&self, _request: &ConnectRequest) -> Option<Result<Admission, ConnectError>> {
         None
     }
 
-    /// Whether somebody is asked over each client of a namespace before it comes in.
+    /// Returns whether each client of a namespace needs external approval before it is admitted.
     fn requires_approval(&self, _namespace: &str) -> bool {
         false
     }
 
-    /// A client of such a namespace is on its way in, or back. It waits until [`Effect::Admit`],
-    /// [`Effect::Refuse`] or [`Effect::PutOff`] says what becomes of it.
+    /// Called when a new or recovering client needs approval. The client waits for `Effect::Admit`,
+    /// `Effect::Reject` or `Effect::Defer`.
     fn approval_requested(&self, _socket: &mut SocketContext<'_>) {}
 
-    /// A client has joined; its CONNECT answer goes out before whatever is asked for here.
+    /// Called when a client has joined a namespace. The CONNECT reply precedes any effects
+    /// requested here.
     fn connected(&self, _socket: &mut SocketContext<'_>) {}
 
-    /// A client emits an event.
+    /// Called when a client emits an event.
     fn event(&self, socket: &mut SocketContext<'_>, event: ClientEvent<'_>);
 
-    /// A client is gone. Called for each that [`Handler::arrives`] or [`Handler::connected`] was called
-    /// for.
+    /// Called when a socket disconnects, if `approval_requested` or `connected` was called for it.
     fn disconnected(&self, _socket: &SocketView<'_>, _reason: Reason) {}
 
-    /// A handler on another node sent an event to all handlers: the answer, if any, is JSON.
+    /// Called for an event that a handler on another node sent to all handlers. Returns an optional
+    /// JSON reply.
     fn server_event(&self, _event: &str, _args: &[Box<RawValue>]) -> Option<Box<RawValue>> {
         None
     }
 
-    /// A message on the raw Engine.IO endpoint: the answer, if any.
+    /// Called for a message on the raw Engine.IO endpoint. Returns an optional reply.
     fn raw(&self, _message: RawMessage) -> Option<RawMessage> {
         None
     }
 
-    /// Whether a backend decides over the clients of a namespace, and answers their events.
+    /// Returns whether a linked server admits the clients of a namespace and handles their events.
     fn is_linked(&self, _namespace: &str) -> bool {
         false
     }
 
-    /// Whether there are such namespaces.
+    /// Returns whether any namespace is linked.
     fn has_linked_namespaces(&self) -> bool {
         false
     }
 
-    /// A backend has come. True if it gets namespaces by that which were the handler's own.
+    /// Called when a server links. Returns `true` if the handler hands its own namespaces over to
+    /// linked servers as a result.
     fn yield_to_linked_server(&self) -> BoxFuture<bool> {
         Box::pin(std::future::ready(false))
     }
 
-    /// Whether [`Handler::event`] answers an event in a linked namespace. All others go to the backend.
+    /// Returns whether [`Handler::event`] handles an event in a linked namespace. All other events
+    /// go to the linked server.
     fn handles_event(&self, _namespace: &str, _event: &str) -> bool {
         false
     }
 
-    /// Whether query and headers are kept for [`SocketView::handshake`].
+    /// Returns whether to retain the query and headers for [`SocketView::handshake`].
     fn keeps_handshake(&self) -> bool {
         false
     }
 
-    /// Whether CONNECT payloads are kept for [`SocketView::auth`].
+    /// Returns whether to retain CONNECT payloads for [`SocketView::auth`].
     fn keeps_auth(&self) -> bool {
         self.keeps_handshake()
     }
 }
 
-/// What a client showed when it opened its connection.
+/// Details of the HTTP request that opened a connection.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Handshake {
-    /// Its address, as far as trusted proxies tell.
+    /// Client address, as reported by trusted proxies.
     pub ip: IpAddr,
-    /// Whether it used TLS, as far as trusted proxies tell.
+    /// Whether the client used TLS, as reported by trusted proxies.
     #[serde(default)]
     pub secure: bool,
-    /// Whether it goes on after a close frame, and can show why it was closed.
+    /// Whether the client library still reconnects after a close frame, so that it can be sent the
+    /// close reason.
     #[serde(default)]
     #[serde(rename = "hears_why")]
     pub reads_close_frame: bool,
-    /// Whether it reads an answer to a poll however many packets it has.
+    /// Whether the client library accepts any number of packets in one poll response.
     #[serde(default)]
     #[serde(rename = "reads_all")]
     pub accepts_unlimited_packets: bool,
-    /// Its `Cookie` headers.
+    /// The request's `Cookie` headers.
     pub cookie: Option<String>,
-    /// Whether it takes recovery; `?recovery=0` declines.
+    /// Whether the client accepts recovery; `?recovery=0` opts out.
     pub recovery: bool,
-    /// Path and query of its first request; kept only if the handler asks for it.
+    /// Path and query of the request, retained only if the handler needs them.
     pub url: Option<String>,
-    /// Its headers; kept only if the handler asks for it.
+    /// Request headers, retained only if the handler needs them.
     pub headers: Option<Vec<(String, String)>>,
 }
 
-/// A client asks for a namespace.
+/// A client's request to join a namespace.
 #[derive(Clone, Debug)]
 pub struct ConnectRequest {
-    /// The namespace.
+    /// Namespace name.
     pub namespace: Arc<str>,
     /// The CONNECT payload: a JSON object.
     pub auth: Option<Box<RawValue>>,
-    /// What it showed at its handshake.
+    /// The connection's handshake.
     pub handshake: Arc<Handshake>,
 }
 
-/// A client may come in.
+/// The identity and initial rooms of an accepted client.
 #[derive(Clone, Debug, Default)]
 pub struct Admission {
-    /// Who it is; `None` for nobody in particular.
+    /// The user, or `None` for an anonymous client.
     pub user: Option<Arc<str>>,
-    /// The session that it lives under; its end closes the socket.
+    /// The login session. The socket is disconnected when it ends.
     pub session: Option<Arc<str>>,
-    /// When that session expires, Unix milliseconds.
+    /// Expiry of the session, in Unix milliseconds.
     pub expires_ms: Option<u64>,
-    /// Rooms it is in from the start.
+    /// Rooms to join immediately.
     pub rooms: Vec<Arc<str>>,
 }
 
-/// A client may not come in.
+/// The reason why a client was not admitted.
 #[derive(Clone, Debug)]
 pub enum ConnectError {
-    /// For good: CONNECT_ERROR. The client stays away until it is told otherwise.
+    /// Sent as CONNECT_ERROR, after which the client does not reconnect by itself.
     Permanent {
-        /// For people.
+        /// Human-readable message.
         message: String,
-        /// `data` of the packet: JSON.
+        /// The packet's `data` field, as JSON.
         data: Option<Box<RawValue>>,
     },
-    /// For now: the transport closes and the client tries again.
+    /// Closes the transport, so that the client retries.
     Transient(Reason),
 }
 
-/// A client's event, taken apart.
+/// An event received from a client.
 #[derive(Debug)]
 pub struct ClientEvent<'a> {
-    /// The raw parts.
+    /// Name and raw arguments.
     pub event: protocol::socket::Event<'a>,
-    /// Its attachments.
+    /// Binary attachments.
     pub attachments: &'a [Bytes],
-    /// The acknowledgement it asks for.
+    /// Packet id, if the client requests an acknowledgement.
     pub ack: Option<u64>,
 }
 
-/// What can be known of a socket.
+/// Read-only view of a socket.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketView<'a> {
-    /// Its id.
+    /// Socket id.
     pub id: &'a Arc<str>,
-    /// Its namespace's name.
+    /// Namespace name.
     pub namespace: &'a Arc<str>,
-    /// Its user.
+    /// The authenticated user, if any.
     pub user: Option<&'a Arc<str>>,
-    /// Its session.
+    /// The login session, if any.
     pub session: Option<&'a Arc<str>>,
-    /// Whether it came back and is given what it had missed.
+    /// Whether the socket was recovered and gets the events that it missed.
     pub recovered: bool,
-    /// Its CONNECT payload, if the handler keeps those.
+    /// The CONNECT payload, if the handler retains it.
     pub auth: Option<&'a RawValue>,
-    /// Its handshake.
+    /// The connection's handshake.
     pub handshake: &'a Arc<Handshake>,
-    /// The id of its connection.
+    /// Engine.IO session id.
     pub connection: &'a Arc<str>,
-    /// The transport of its connection.
+    /// The connection's current transport.
     pub transport: Transport,
 }
 
-/// What is decided on a shard's thread.
+/// A callback that runs on the socket's shard.
 pub type SocketCallback = Box<dyn FnOnce(&mut SocketContext<'_>) + Send>;
 
-/// The way back to a socket, for whoever answers it in their own time.
+/// A handle for sending effects to a socket later, from any thread.
 #[derive(Clone)]
 pub struct EffectSender(Arc<dyn Fn(Vec<Effect>) -> BoxFuture<()> + Send + Sync>);
 
 impl EffectSender {
-    /// A way that is gone by calling this.
+    /// Wraps a function that delivers effects to the socket's shard.
     pub(crate) fn new(
         send_effects: impl Fn(Vec<Effect>) -> BoxFuture<()> + Send + Sync + 'static,
     ) -> Self {
         Self(Arc::new(send_effects))
     }
 
-    /// Has effects carried out after all that were sent before. Nothing becomes of them if the socket is
+    /// Sends effects, to be applied after all those sent earlier. They are ignored if the socket is
     /// gone.
     pub async fn send(&self, effects: Vec<Effect>) {
         (self.0)(effects).await;
     }
 }
 
-/// What a handler asks the shard to do.
+/// An action that a handler asks the shard to perform.
 pub enum Effect {
-    /// Send an event to this socket.
+    /// Sends an event to this socket.
     Emit(Event),
-    /// Answer an event; held back until what it tells of is kept.
+    /// Acknowledges an event. Delayed until preceding room changes are committed.
     Ack {
-        /// The packet's id.
+        /// Packet id.
         id: u64,
-        /// The answer.
+        /// Arguments, each as raw JSON.
         args: Vec<Box<RawValue>>,
-        /// Its attachments.
+        /// Binary attachments.
         attachments: Vec<Bytes>,
     },
-    /// Put the socket into a room.
+    /// Adds the socket to a room.
     Join(Arc<str>),
-    /// Take the socket out of a room.
+    /// Removes the socket from a room.
     Leave(Arc<str>),
-    /// Put the client out of the namespace, or close its connection as well.
+    /// Disconnects the socket from its namespace.
     Disconnect {
-        /// Whether the connection closes.
+        /// Whether to close the whole connection too.
         close: bool,
     },
-    /// Let a client in that [`Handler::arrives`] was called for.
+    /// Admits a client that awaits approval.
     Admit,
-    /// Refuse such a client for good.
+    /// Permanently rejects a client that awaits approval.
     Reject {
-        /// For people.
+        /// Human-readable message.
         message: String,
-        /// `data` of the packet: JSON.
+        /// The packet's `data` field, as JSON.
         data: Box<RawValue>,
     },
-    /// Have it try again.
+    /// Closes the connection of a client that awaits approval, so that it retries.
     Defer,
-    /// Give somebody the way back to the socket.
+    /// Calls the function with an `EffectSender` for this socket.
     WithSender(Box<dyn FnOnce(EffectSender) + Send>),
-    /// Emit to rooms, through the node's switchboard.
+    /// Emits to rooms through the hub.
     Broadcast(EmitRequest),
-    /// Work for the control plane; its effects are carried out when it is done.
+    /// Runs a future on the control plane, then applies the effects that it returns.
     Spawn(BoxFuture<Vec<Effect>>),
-    /// Decide anew on the shard, as with an event: what was learned meanwhile may ask for anything.
+    /// Runs a callback on the shard with the socket's current state, as for an event.
     Callback(SocketCallback),
-    /// As `Later`, begun once the joins before it are what an acknowledgement would promise. What
-    /// comes through `rooms` from now on is held back until its effects have been carried out: the
-    /// client sees all of it after them.
+    /// Like `Spawn`, but starts only once preceding joins are committed and known to peers. Emits
+    /// to `rooms` are buffered from now until the effects are applied, so the client sees the
+    /// snapshot first.
     Snapshot {
-        /// The rooms that it is about.
+        /// Rooms whose emits are buffered.
         rooms: Vec<Arc<str>>,
-        /// What is to be done.
+        /// The future that reads the snapshot.
         work: BoxFuture<Vec<Effect>>,
     },
 }
 
-/// What a handler sees of a socket, and the way to ask for something.
+/// A handler's view of a socket, and the effects that it has requested.
 pub struct SocketContext<'a> {
     /// The socket.
     pub socket: SocketView<'a>,
-    /// The rooms that it is in.
+    /// Rooms that the socket is in.
     pub rooms: &'a [Arc<str>],
-    /// What was asked for so far.
+    /// Effects requested so far.
     pub effects: &'a mut Vec<Effect>,
 }
 
@@ -303,7 +308,7 @@ impl SocketContext<'_> {
         self.effects.push(Effect::Emit(event));
     }
 
-    /// Answers an event with one argument.
+    /// Acknowledges an event with one argument.
     pub fn ack(&mut self, id: u64, arg: Box<RawValue>) {
         self.effects.push(Effect::Ack {
             id,
@@ -312,7 +317,7 @@ impl SocketContext<'_> {
         });
     }
 
-    /// Asks for anything else.
+    /// Requests an arbitrary effect.
     pub fn push_effect(&mut self, effect: Effect) {
         self.effects.push(effect);
     }

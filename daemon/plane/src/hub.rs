@@ -1,4 +1,4 @@
-//! The node's switchboard: emits go out to the shards that have members, questions to all shards.
+//! The hub routes emits to the shards that have members, and fans queries out to all shards.
 
 mod ack_ids;
 mod dedup;
@@ -34,84 +34,85 @@ use crate::{
 use ack_ids::AckIds;
 pub use local_node::LocalNode;
 
-/// What became of an emit.
+/// The result of an accepted emit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EmitReceipt {
-    /// The caller's idempotency key, or the one made for it.
+    /// The caller's idempotency key, or a generated one.
     pub id: String,
-    /// What the history says of it, if it went to recoverable rooms.
+    /// Commit details, if the emit went to recoverable rooms.
     pub history: Option<CommitInfo>,
 }
 
-/// What the history says of an emit.
+/// Details of an emit's commit to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitInfo {
-    /// Where it is, if it went to exactly one recoverable room and no other.
+    /// The entry's offset, if the only target was one recoverable room.
     pub offset: Option<Offset>,
-    /// How many nodes hold it; of several rooms the fewest.
+    /// Number of nodes that store the entry; the minimum over all rooms.
     pub copies: u8,
-    /// Whether it is on the branch that goes on. If not, clients will be told.
+    /// Whether the entry is in an epoch that a quorum has stored. If not, it may be lost, and
+    /// recovering clients are then notified.
     pub quorum_committed: bool,
 }
 
-/// Why an emit was refused. Nothing was sent, except where it says so.
+/// The reason why an emit was rejected. Nothing was delivered unless the variant says so.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EmitError {
-    /// No such namespace.
+    /// The namespace does not exist.
     #[error("there is no namespace {0:?}")]
     Namespace(String),
-    /// No room has such a name.
+    /// A room name is invalid.
     #[error(transparent)]
     Room(#[from] InvalidRoomName),
-    /// The event's name may not be used.
+    /// The event name is reserved, empty or too long.
     #[error("the event name {0:?} is reserved or not 1 to {MAX_EVENT_NAME_BYTES} bytes long")]
     EventName(String),
-    /// It is too long to be kept.
+    /// The event is too large for the log.
     #[error("{0}")]
     TooLong(String),
-    /// The history did not take it; other rooms of the same emit may have got it.
+    /// The commit to the log failed. Other rooms of the same emit may have received the event.
     #[error("the event could not be kept: {0}")]
     History(String),
-    /// The node drains.
+    /// The node is shutting down.
     #[error("this node is shutting down")]
     Draining,
-    /// The node does not know yet where the other nodes' listeners are.
+    /// The node has not yet learned its peers' interest in rooms.
     #[error("this node is joining its cluster")]
     Joining,
 }
 
-/// The longest name of an event, in bytes.
+/// Maximum length of an event name.
 pub const MAX_EVENT_NAME_BYTES: usize = 1024;
 
-/// The answers to an emit that asked for them.
+/// The acknowledgements collected for an emit.
 #[derive(Debug, Default)]
 pub struct AckResponses {
-    /// In the order of arrival.
+    /// Acknowledgements in order of arrival.
     pub responses: Vec<ClientAck>,
-    /// Sockets that got it and did not answer in time.
+    /// Sockets that received the emit but did not acknowledge it in time.
     pub missing: Vec<Arc<str>>,
 }
 
-/// The switchboard.
+/// Routes emits and queries to the shards of a node.
 pub struct Hub {
     shards: Arc<[ShardHandle]>,
     room_index: Arc<RoomIndex>,
-    /// What was sent of emits that may be repeated.
+    /// Deduplicates retries of partly delivered emits.
     dedup: dedup::EmitDedup,
-    /// Appends that are not waited for any more.
+    /// Appends that are still in flight after a wait for them timed out.
     overdue_appends: order::OverdueAppends,
     watermarks: delivery_watermark::DeliveryWatermarks,
     idle_gap: idle_gap::IdleGap,
-    /// From when an emit to recoverable rooms was taken in until their histories had it.
+    /// Time from accepting an emit to its commit in all recoverable rooms.
     pub commit_latency: Arc<Histogram>,
     ack_ids: AckIds,
-    /// Emits that were taken in here, those of peers not included.
+    /// Number of emits accepted by this node, excluding those forwarded by peers.
     pub emits: AtomicU64,
     conflation_hasher: RandomState,
 }
 
 impl Hub {
-    /// A switchboard of these shards, which share a board.
+    /// Creates a hub for shards that share `room_index`.
     pub fn new(shards: Arc<[ShardHandle]>, room_index: Arc<RoomIndex>) -> Self {
         Self {
             shards,
@@ -127,8 +128,8 @@ impl Hub {
         }
     }
 
-    /// Sends an event to rooms; waits while the shards have more than they can take. A socket
-    /// gets it once, however many of the rooms it is in.
+    /// Emits an event and waits for its commit. Applies backpressure while shards are overloaded. A
+    /// socket in several of the rooms gets the event once.
     pub async fn emit(
         &self,
         plane: &DataPlane,
@@ -137,7 +138,8 @@ impl Hub {
         self.publish(plane, request).await?.committed().await
     }
 
-    /// What follows in a recoverable room cannot be proved to be all: its members come again.
+    /// Disconnects the members of a recoverable room whose feed may have a gap, so that they
+    /// reconnect and recover.
     pub(crate) async fn reset_room(&self, namespace: &str, room: &str) {
         let Some(number) = self.room_index.namespaces.find(namespace) else {
             return;
@@ -147,27 +149,27 @@ impl Hub {
             .await;
     }
 
-    /// Another owner has the records of a slot: their homes write them again.
+    /// Rewrites the recovery records in a slot after its owner has changed.
     pub(crate) async fn rewrite_records(&self, slot: SlotNo) {
         self.query_shards(move |state| state.rewrite_records(slot))
             .await;
     }
 
-    /// Places in a slot will soon be too old to be proved: records that name some are written again,
-    /// which names them anew.
+    /// Rewrites the recovery records with positions in `slot`, before those positions become too
+    /// old to verify.
     pub(crate) async fn renew_records(&self, slot: SlotNo) {
         self.query_shards(move |state| state.renew_records(slot))
             .await;
     }
 
-    /// Has every shard look at what may have become possible.
+    /// Wakes every shard to recheck what it is waiting for.
     pub(crate) fn wake_shards(&self) {
         for shard in self.shards.iter() {
             shard.wake.notify_one();
         }
     }
 
-    /// Feeds a committed entry of a recoverable room to the shards that have members.
+    /// Delivers a committed entry of a recoverable room to the `shards` in the bitmask.
     pub(crate) async fn deliver_entry(
         &self,
         shards: u64,
@@ -188,7 +190,7 @@ impl Hub {
         self.send_to(mask, emit).await;
     }
 
-    /// Takes in the last value of a conflated room that a peer had, unless a later one came.
+    /// Delivers a peer's latest value of a conflated room, unless this node has a newer one.
     pub(crate) async fn apply_peer_value(
         &self,
         plane: &DataPlane,
@@ -219,7 +221,7 @@ impl Hub {
         }
     }
 
-    /// A conflated room's value, once it has its stamp.
+    /// Returns a closure that builds a conflated emit from its stamp.
     fn conflated_emit_builder(
         &self,
         target: RoomTarget,
@@ -228,7 +230,7 @@ impl Hub {
         interval: Duration,
     ) -> impl FnOnce(u64) -> Emit + use<> {
         let body = EncodedEvent::new(namespace, event, None);
-        // Names it in an outbox.
+        // Conflation key for outboxes.
         let key = self
             .conflation_hasher
             .hash_one((target.namespace, &*target.room, &event.name));
@@ -243,7 +245,7 @@ impl Hub {
     }
 
     fn classify_rooms(&self, plane: &DataPlane, request: &EmitRequest) -> RoomsByClass {
-        // What is for one node alone, or has come from another, is not for the history.
+        // Volatile, node-local and forwarded emits bypass the log.
         let skips_history = request.volatile || request.local;
         let mut rooms = RoomsByClass::default();
         for room in room_names(&request.rooms) {
@@ -282,11 +284,12 @@ impl Hub {
         Ok(namespace)
     }
 
-    /// The shards that have members of any of the rooms. A name that no room has may be a
-    /// socket's id, which any shard may know.
+    /// Returns the bitmask of shards with members in any of `rooms`. An unknown name that looks
+    /// like a socket id selects all shards.
     pub(crate) fn shard_mask(&self, namespace: NamespaceId, rooms: &[Arc<str>]) -> u64 {
         let every = u64::MAX >> (64 - self.shards.len());
-        // A backend puts a socket into a room, then emits there.
+        // Include shards with pending joins: a linked server may join a socket to a room and emit
+        // to it right away.
         let joining = self.shards.iter().enumerate();
         let joining = joining.fold(0, |mask, (index, shard)| {
             mask | u64::from(shard.metrics.has_pending_joins()) << index
@@ -299,8 +302,11 @@ impl Hub {
         })
     }
 
-    /// Puts an emit into the mailboxes of shards, waiting for room; returns to how many. One that comes alone, and is for
-    /// one shard that sleeps, may be delivered here.
+    /// Sends an emit to the shards in `mask`, waiting for mailbox space, and returns how many got
+    /// it.
+    ///
+    /// Fast path: after an idle gap, an emit for one parked shard may be delivered inline on this
+    /// thread.
     async fn send_to(&self, mask: u64, emit: Arc<Emit>) -> usize {
         let try_inline =
             self.idle_gap.record_emit(emit.body.started_at()) && mask.is_power_of_two();
@@ -309,7 +315,7 @@ impl Hub {
             if mask & (1 << index) == 0 {
                 continue;
             }
-            // The history is one queue for all rooms and must not wait for one room's clients.
+            // All recoverable rooms share one feed, which must not stall on one room's clients.
             if !matches!(emit.delivery, Delivery::Recoverable { .. }) {
                 wait_for_lagging_shard(&shard.metrics).await;
             }
@@ -323,8 +329,8 @@ impl Hub {
     }
 }
 
-/// Lets the clients of a shard catch up, for a moment: an emitter that is faster than all of them
-/// shall wait rather than have them closed as slow readers. Bounded, as they may never catch up.
+/// Backpressure: briefly delays an emitter that outpaces most of a shard's clients, rather than
+/// have them closed as slow readers. The wait is bounded, because they may never catch up.
 async fn wait_for_lagging_shard(metrics: &ShardMetrics) {
     const MAX_BACKPRESSURE_WAIT: Duration = Duration::from_millis(100);
     const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -334,18 +340,18 @@ async fn wait_for_lagging_shard(metrics: &ShardMetrics) {
     }
 }
 
-/// The rooms of an emit, by what they promise.
+/// An emit's target rooms, grouped by `RoomClass`.
 #[derive(Default)]
 struct RoomsByClass {
-    /// They share one delivery.
+    /// Rooms that share a single delivery.
     live: Vec<Arc<str>>,
-    /// Each has its value, and its interval.
+    /// Rooms that each get their own value, with their intervals.
     conflated: Vec<(Arc<str>, Duration)>,
-    /// Each has its history.
+    /// Rooms that each get their own log entry.
     recoverable: Vec<Arc<str>>,
 }
 
-/// One room's part of an emit.
+/// One target room of an emit, with its exclusions.
 #[derive(Clone, Debug)]
 pub(crate) struct RoomTarget {
     pub(crate) namespace: NamespaceId,

@@ -1,5 +1,7 @@
-//! The names of connections, sockets, records and emits. All are unguessable; those of connections and
-//! sockets say where they live, so that any node finds them.
+//! Ids of connections, sockets, recovery records and emits.
+//!
+//! All are unguessable. Connection and socket ids also encode their node, so that any node can
+//! route to them.
 
 use std::sync::Arc;
 
@@ -8,55 +10,55 @@ use tidings_cluster::proto::RoomKey;
 
 use crate::random::{self, fill};
 
-/// Who has not said who it is.
+/// User name, and name prefix, of unauthenticated clients.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// A name for one client that has not said who it is.
+/// Generates a unique user name for an unauthenticated client.
 pub fn anonymous_user() -> Arc<str> {
     format!("{ANONYMOUS}-{}", random::base62(12)).into()
 }
 
-/// Whether a user's name is such a one.
+/// Returns whether `anonymous_user` generated this name.
 pub(crate) fn is_anonymous(user: &str) -> bool {
     let rest = user.strip_prefix(ANONYMOUS);
     rest.is_some_and(|rest| rest.starts_with('-'))
 }
 
-/// Makes ids.
+/// Generates ids that encode this node.
 #[derive(Clone, Copy, Debug)]
 pub struct IdGenerator {
-    /// This boot of this node, in ids of connections, which end with it.
+    /// Identifies this boot of the node in connection ids, which do not survive a restart.
     boot: BootTag,
-    /// This node, in ids of sockets, which may come back after a restart.
+    /// Identifies the node in socket ids, which recovery preserves across restarts.
     name: NameTag,
 }
 
 /// Random bytes in an id: 120 bits.
 const ID_BYTES: usize = 15;
 
-/// Tells the boots of a cluster's nodes apart.
+/// Hash that identifies one boot of one node.
 pub type BootTag = [u8; 5];
 
-/// Tells the nodes of a cluster apart; two that share it are both asked.
+/// Hash of a node's name. On a collision, both nodes get the emit.
 pub(crate) type NameTag = [u8; 3];
 
-/// Bytes before the random part of a connection's id: boot and shard.
+/// Length of a connection id's prefix: boot tag and shard.
 const LOCATION_BYTES: usize = size_of::<BootTag>() + 1;
 
-/// Characters of a socket's id.
+/// Length of a socket id in characters.
 const SOCKET_ID_LEN: usize = (size_of::<NameTag>() + ID_BYTES) / 3 * 4;
 
-/// Where an Engine.IO session lives.
+/// The location of an Engine.IO session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionLocation {
     /// On this shard of this node.
     Local(usize),
-    /// On another node, if that still is.
+    /// On another node, or on a boot that has ended.
     Remote(BootTag),
 }
 
 impl IdGenerator {
-    /// The ids of one boot of a node. `generation` tells boots apart.
+    /// Creates the generator for one boot of a node. `generation` distinguishes boots.
     pub fn new(name: &str, generation: u64) -> Self {
         Self {
             boot: boot_tag(name, generation),
@@ -64,8 +66,8 @@ impl IdGenerator {
         }
     }
 
-    /// An Engine.IO session id: names its node and shard, so that any node can carry a request to
-    /// it.
+    /// Generates an Engine.IO session id. It encodes node and shard, so that any node can proxy
+    /// requests to it.
     pub(crate) fn connection(self, shard: usize) -> Arc<str> {
         let mut bytes = [0; LOCATION_BYTES + ID_BYTES];
         bytes[..LOCATION_BYTES - 1].copy_from_slice(&self.boot);
@@ -74,7 +76,8 @@ impl IdGenerator {
         Arc::from(BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
 
-    /// Where an Engine.IO session lives by its id, if this node has so many shards.
+    /// Decodes the location from a session id. Returns `None` if the id is malformed or its shard
+    /// does not exist.
     pub(crate) fn locate(self, sid: &str, shards: usize) -> Option<ConnectionLocation> {
         let mut bytes = [0; LOCATION_BYTES + ID_BYTES];
         let len = BASE64_URL_SAFE_NO_PAD.decode_slice(sid, &mut bytes).ok()?;
@@ -89,7 +92,8 @@ impl IdGenerator {
         (shard < shards).then_some(ConnectionLocation::Local(shard))
     }
 
-    /// A socket's public id: names its node, so that an emit to it need not go to all.
+    /// Generates a socket's public id. It encodes the node, so that an emit to the socket need not
+    /// be broadcast.
     pub(crate) fn socket(self) -> Arc<str> {
         let mut bytes = [0; size_of::<NameTag>() + ID_BYTES];
         let (name, random) = bytes.split_at_mut(size_of::<NameTag>());
@@ -100,46 +104,47 @@ impl IdGenerator {
 }
 
 impl IdGenerator {
-    /// Whether a name can be that of a socket that this node named: an emit to it comes here.
+    /// Returns whether `name` looks like a socket id of this node, so that peers route emits for it
+    /// here.
     pub(crate) fn is_local_socket_id(self, name: &str) -> bool {
         socket_node_tag(name) == Some(self.name)
     }
 }
 
-/// The secret name of a recovery record.
+/// Generates the secret id of a recovery record.
 pub(crate) fn pid() -> Arc<str> {
     Arc::from(emit())
 }
 
-/// Whether a text can be such a name; whatever else a client presents is nobody's.
+/// Returns whether `text` has the format of a `pid`.
 pub(crate) fn is_pid(text: &str) -> bool {
     let mut bytes = [0; ID_BYTES];
     let read = BASE64_URL_SAFE_NO_PAD.decode_slice(text, &mut bytes);
     read == Ok(ID_BYTES)
 }
 
-/// An emit's id.
+/// Generates an emit id.
 pub fn emit() -> String {
     let mut bytes = [0; ID_BYTES];
     fill(&mut bytes);
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// What tells this boot of a node from others in ids of connections.
+/// Returns the tag that identifies a node's boot in connection ids.
 pub(crate) fn boot_tag(name: &str, generation: u64) -> BootTag {
     let hash = RoomKey::from_name(format!("{name} {generation}").as_bytes()).0;
     let [a, b, c, d, e, ..] = hash.to_be_bytes();
     [a, b, c, d, e]
 }
 
-/// What tells a node from others in ids of sockets.
+/// Returns the tag that identifies a node in socket ids.
 pub(crate) fn name_tag(name: &str) -> NameTag {
     let [a, b, c, ..] = RoomKey::from_name(name.as_bytes()).0.to_be_bytes();
     [a, b, c]
 }
 
-/// The node that a name would be at home at if it is a socket's id, which it may be if no room has
-/// it.
+/// Returns the node tag in `name`, if it has the format of a socket id. A room name may have that
+/// format too.
 pub(crate) fn socket_node_tag(name: &str) -> Option<NameTag> {
     if name.len() != SOCKET_ID_LEN {
         return None;

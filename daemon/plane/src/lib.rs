@@ -1,5 +1,5 @@
-//! The data plane, the switchboard and the way to the other nodes. `daemon/src/lib.rs` has the whole
-//! house.
+//! The data plane: shards, the hub that routes emits to them, linked servers, and the relay to
+//! other nodes. `daemon/src/lib.rs` lists all layers.
 
 pub mod admin_events;
 pub mod cursor;
@@ -17,5 +17,5 @@ pub mod room_index;
 pub mod shard;
 pub mod transport;
 
-// What stands below, by its names in the whole house.
+// Lower layers, imported under the paths that the daemon uses for them.
 use tidings_base::{clock, histogram, locks, protocol, random, rejection_log, reloadable};

@@ -1,10 +1,10 @@
-//! Events, handshakes, logins and subscriptions against their limits, for the whole node and, by
-//! what the nodes tell each other (`exchange`), for the whole cluster.
+//! Rate limits on events, handshakes and logins, and the limit on subscriptions. They apply to the
+//! whole node and, through `sync`, to the whole cluster.
 //!
-//! [`Limits`] is one cheap handle for every thread. Each decision locks one stripe of one table for
-//! well under a microsecond and never across an await. Nothing here touches the disk: changed
-//! windows are handed out by [`Limits::take_changes`] to be written behind, and come back by
-//! [`Limits::restore`]. Subscriptions are not kept: they end with their sockets.
+//! [`Limits`] is a cheap handle for any thread. A check locks one stripe of one table for well
+//! under a microsecond, never across an await, and never touches the disk. [`Limits::take_changes`]
+//! returns changed windows for write-behind, and [`Limits::restore`] loads them. Subscriptions are
+//! not persisted, because they end with their sockets.
 
 mod subscriptions;
 mod sync;
@@ -25,63 +25,63 @@ use tidings_storage::{CounterRow, Store, StoreError};
 use tokio::sync::Notify;
 use window::{HitResult, SlidingWindow};
 
-/// No user has a longer name, so a longer one is not worth a window of its own.
+/// Maximum length of a user name. Longer login names get no window of their own.
 const MAX_LOGIN_NAME_BYTES: usize = 512;
 
-/// The limits of a node, a window being one minute; 0 turns a limit off.
+/// The configured limits. A window is one minute; 0 disables a limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LimitRules {
-    /// Events from all sockets of one user, in a window.
+    /// Events per window from all sockets of one user.
     pub events_per_user: u32,
-    /// Engine.IO handshakes from one address, in a window.
+    /// Engine.IO handshakes per window from one address.
     pub connections_per_ip: u32,
-    /// Distinct rooms that all sockets of one user may be subscribed to.
+    /// Distinct rooms that one user's sockets may subscribe to.
     pub subscriptions_per_user: u32,
-    /// Login attempts from one address, in a window.
+    /// Login attempts per window from one address.
     pub logins_per_ip: u32,
-    /// Login attempts for one user name, in a window.
+    /// Login attempts per window for one user name.
     pub logins_per_user: u32,
-    /// How many windows' worth of events a user may have refused, in a window, before it is abuse.
+    /// Rejected events per window that count as abuse, as a multiple of `events_per_user`.
     pub abuse_windows: u32,
 }
 
-/// A limit is reached; nothing was counted.
+/// A rate limit was reached; holds the time until a retry can succeed. The attempt was not counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("rate limit reached, try again in {} s", self.seconds())]
 pub struct RetryAfter(pub Duration);
 
-/// An event that must not be handled.
+/// A user exceeded the event rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{retry_after}")]
 pub struct EventLimitError {
-    /// When the user may send again.
+    /// Time until the user may send again.
     pub retry_after: RetryAfter,
-    /// The user has gone on for so long that its socket is to be disconnected.
+    /// Whether the user has reached the abuse threshold, so that the socket must be disconnected.
     pub is_abuse: bool,
 }
 
 tidings_base::named! {
-    /// What a limit holds back.
+    /// The kinds of limit, as metrics label them.
     pub enum LimitKind {
-        /// Events of a user.
+        /// Events per user.
         Events = "events_per_minute_per_user",
-        /// Handshakes from an address.
+        /// Handshakes per address.
         Handshakes = "connections_per_minute_per_ip",
-        /// Subscriptions of a user.
+        /// Subscriptions per user.
         Subscriptions = "subscriptions_per_user",
-        /// Logins from an address.
+        /// Logins per address.
         LoginsOfIp = "logins_per_minute_per_ip",
-        /// Logins under a name.
+        /// Logins per user name.
         LoginsOfUser = "logins_per_minute_per_user",
-        /// Connections of the node.
+        /// Connections per node.
         Connections = "connections",
     }
 
-    /// The key of the limit in the table `[limits]`.
+    /// Returns the limit's key in the `[limits]` table.
     key
 }
 
-/// The counters of this node.
+/// The rate limiter of a node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Limits(Arc<Inner>);
 
@@ -89,34 +89,34 @@ pub struct Limits(Arc<Inner>);
 struct Inner {
     rules: Reloadable<LimitRules>,
     events: Table<Box<str>>,
-    /// Refused events, which tell a client that is busy from one that abuses.
+    /// Counts rejected events, to distinguish abuse from a merely busy client.
     rejected_events: Table<Box<str>>,
     handshakes: Table<IpPrefix>,
     login_nets: Table<IpPrefix>,
     login_names: Table<Box<str>>,
     subscriptions: Subscriptions,
-    /// Whether there are other nodes.
+    /// Whether counts are synced with peers.
     is_clustered: AtomicBool,
-    /// Notified when there is something to tell them.
+    /// Notified when there are changes to sync.
     unsynced: Arc<Notify>,
-    /// The last turn in which subscriptions were told again.
+    /// The last tick in which subscription counts were refreshed.
     last_refresh_tick: AtomicU64,
-    /// How often each limit held something back, by [`LimitKind::ALL`].
+    /// Number of rejections, indexed like [`LimitKind::ALL`].
     rejections: [AtomicU64; LimitKind::ALL.len()],
 }
 
-/// What counts as one address: an IPv4 address or an IPv6 /64, which is what one household or one
-/// machine is given.
+/// The unit of per-address limits: an IPv4 address, or an IPv6 /64, which is what one household or
+/// machine is assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum IpPrefix {
-    /// An address.
+    /// A full IPv4 address.
     V4([u8; 4]),
-    /// The first half of one.
+    /// The /64 prefix of an IPv6 address.
     V6([u8; 8]),
 }
 
 impl Limits {
-    /// Counters that are all at zero.
+    /// Creates a limiter with all counts at zero.
     pub fn new(rules: LimitRules) -> Self {
         let unsynced = Arc::new(Notify::new());
         Self(Arc::new(Inner {
@@ -134,23 +134,23 @@ impl Limits {
         }))
     }
 
-    /// Goes by other rules from here on. What was counted stays.
+    /// Replaces the limits, keeping the current counts.
     pub fn replace_rules(&self, rules: LimitRules) {
         self.0.rules.replace(rules);
         self.0.enable_subscription_sync();
     }
 
-    /// The rules of now.
+    /// Returns the current limits.
     pub fn rules(&self) -> LimitRules {
         **self.0.rules.load()
     }
 
-    /// How often a limit has held something back on this node.
+    /// Returns the number of rejections by `limit` on this node.
     pub fn rejection_count(&self, limit: LimitKind) -> u64 {
         self.0.rejections[limit as usize].load(Relaxed)
     }
 
-    /// A limit has held something back.
+    /// Counts a rejection by `limit`.
     pub fn record_rejection(&self, limit: LimitKind) {
         self.0.rejections[limit as usize].fetch_add(1, Relaxed);
     }
@@ -178,14 +178,14 @@ impl Limits {
         passed.inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
     }
 
-    /// Takes a handshake back: it turned out to be a recovery, which does not count.
+    /// Refunds a handshake that turned out to be a recovery, which is exempt.
     pub fn refund_handshake(&self, ip: IpAddr, now_ms: u64) {
         self.0.handshakes.update(&IpPrefix::from(ip), |window, _| {
             (window.refund(now_ms), true)
         });
     }
 
-    /// Counts one attempt to log in as `name` from `ip`, whatever will come of it.
+    /// Counts one attempt to log in as `name` from `ip`, regardless of its outcome.
     pub fn check_login(&self, ip: IpAddr, name: &str, now_ms: u64) -> Result<(), RetryAfter> {
         let inner = &*self.0;
         let rules = **inner.rules.load();
@@ -204,12 +204,12 @@ impl Limits {
         }
         hit(&inner.login_names, name, now_ms, rules.logins_per_user).inspect_err(|_| {
             self.record_rejection(LimitKind::LoginsOfUser);
-            // Not the name: people type their password there.
+            // Do not log the name: people mistype their password into that field.
             log_rejection(Cause::LoginRatePerUser, || format!("from {ip}"));
         })
     }
 
-    /// Takes an attempt back: nobody could say whether the password was right.
+    /// Refunds a login attempt whose password could not be checked.
     pub fn refund_login(&self, ip: IpAddr, name: &str, now_ms: u64) {
         let refund = |window: &mut SlidingWindow, _: &[_]| (window.refund(now_ms), true);
         self.0.login_nets.update(&IpPrefix::from(ip), refund);
@@ -218,8 +218,8 @@ impl Limits {
         }
     }
 
-    /// Counts one more of `user`'s sockets in `room`; says whether the room is new to the user.
-    /// Every success must be met by one [`Self::unsubscribe`].
+    /// Counts one more of `user`'s sockets in `room`, and returns whether the room is new for the
+    /// user. Each success must be paired with one [`Self::unsubscribe`].
     pub fn subscribe(
         &self,
         user: &str,
@@ -239,13 +239,13 @@ impl Limits {
         self.0.subscriptions.remove(user, room);
     }
 
-    /// How many distinct rooms `user` is subscribed to on this node.
+    /// Returns the number of distinct rooms that `user` subscribes to on this node.
     pub fn subscriptions(&self, user: &str) -> usize {
         self.0.subscriptions.count(user)
     }
 
-    /// Writes what changed behind; says how many windows. To be called at least once a second, and
-    /// on drain. What cannot be written is tried again by the next call.
+    /// Persists the changed windows and returns their number. Call at least once a second, and on
+    /// drain. The next call retries a failed write.
     pub async fn save(&self, store: &Store, now_ms: u64) -> Result<usize, StoreError> {
         let rows = self.take_changes(now_ms);
         if rows.is_empty() {
@@ -258,14 +258,14 @@ impl Limits {
         Ok(rows.len())
     }
 
-    /// Takes over what an earlier run wrote; says how many windows. To be called before the first
-    /// hit.
+    /// Loads the windows that a previous run persisted, and returns their number. Call before the
+    /// first hit.
     pub async fn load(&self, store: &Store, now_ms: u64) -> Result<usize, StoreError> {
         Ok(self.restore(&store.counters().await?, now_ms))
     }
 
-    /// The windows that changed since the last call, to be written at least once a second and on
-    /// drain. Also forgets some idle keys, so that every idle key is gone after a few calls.
+    /// Returns the windows that changed since the last call; persist them at least once a second
+    /// and on drain. Also sweeps one stripe, so that every idle key is gone after a few calls.
     pub fn take_changes(&self, now_ms: u64) -> Vec<CounterRow> {
         let mut rows = Vec::new();
         for table in self.0.tables() {
@@ -274,7 +274,7 @@ impl Limits {
         rows
     }
 
-    /// Has rows that could not be written handed out again by the next [`Self::take_changes`].
+    /// Marks rows as changed again after a failed write, for the next [`Self::take_changes`].
     pub fn requeue_changes(&self, rows: &[CounterRow]) {
         for (key, ..) in rows {
             self.0
@@ -282,8 +282,8 @@ impl Limits {
         }
     }
 
-    /// Takes over the windows of an earlier run; says how many. Rows of an unknown make are left
-    /// out: the worst of it is one window too generous.
+    /// Restores persisted windows and returns their number. Skips rows in an unknown format, which
+    /// at worst makes one window too generous.
     pub fn restore(&self, rows: &[(Vec<u8>, Vec<u8>)], now_ms: u64) -> usize {
         let restored = rows.iter().filter(|(key, value)| {
             let Some(mut window) = SlidingWindow::from_bytes(value) else {
@@ -309,7 +309,7 @@ impl Inner {
             })
     }
 
-    /// Runs `act` on the table that a stored key belongs to, with the key as that table spells it.
+    /// Calls `act` with the table that a stored key belongs to, and the key without its kind byte.
     fn with_table(&self, key: &[u8], act: impl FnOnce(&dyn AnyTable, &[u8]) -> bool) -> bool {
         let Some((&kind, name)) = key.split_first() else {
             return false;
@@ -331,7 +331,7 @@ impl Inner {
 }
 
 impl RetryAfter {
-    /// For a `Retry-After` header: whole seconds, at least one, never too early.
+    /// Returns the value for a `Retry-After` header: seconds, rounded up, at least 1.
     pub fn seconds(&self) -> u64 {
         (self.0.as_millis().div_ceil(1_000) as u64).max(1)
     }

@@ -1,10 +1,10 @@
-//! The link: an application's own process that is linked to this node over a WebSocket. What clients say
-//! goes to it, and what it asks for is done. `docs/link.md` describes the protocol.
+//! The link: a WebSocket between this node and a linked server. It carries client traffic to the
+//! server and the server's requests back. `docs/link.md` describes the protocol.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `wire` | PURE: what is said as MessagePack |
-//! | `wishes` | what a backend asks for, in order |
+//! | `wire` | PURE: the MessagePack encoding |
+//! | `commands` | executes a server's requests in order |
 
 mod commands;
 mod wire;
@@ -50,25 +50,25 @@ use commands::RequestHandler;
 pub use wire::{Hello, PublicEndpoint};
 use wire::{PROTOCOL_VERSION, Ready, ServerRequest};
 
-/// Bytes in one message from a backend.
+/// Maximum size of one WebSocket message from a server.
 const MAX_MESSAGE_BYTES: usize = 256 << 20;
 
-/// Bytes read at once. All of them are cleared before each read, so many would cost every answer time.
+/// Size of the read buffer. Small, because it is zeroed before each read, which adds latency.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
-/// How long a backend may take to say who it is.
+/// Time allowed for a server to send `ready`. Also bounds sending a close frame.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a backend is asked for a sign of life.
+/// Interval between WebSocket pings to a server.
 const PING_INTERVAL: Duration = Duration::from_millis(2500);
 
-/// How long one may be silent: its event loop hangs, or it is gone.
+/// Silence after which a server counts as hung or gone.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bytes after which words are sent rather than gathered.
+/// Size at which a batch of outbound messages is sent.
 const MAX_BATCH_BYTES: usize = 256 << 10;
 
-/// Why a link ended.
+/// The reason why a link ended.
 #[derive(Debug, thiserror::Error)]
 enum CloseReason {
     #[error("the backend left")]
@@ -86,7 +86,7 @@ enum CloseReason {
 }
 
 impl CloseReason {
-    /// What the backend is told: the code, and why.
+    /// Returns the close frame for the server, or `None` if the connection is already gone.
     fn close_frame(&self) -> Option<CloseFrame> {
         let code = match self {
             Self::Closed => return None,
@@ -102,25 +102,25 @@ impl CloseReason {
     }
 }
 
-/// A link that is about to be served.
+/// An accepted link that is ready to be served.
 pub struct Link {
-    /// What the backend is told first.
+    /// The first message to the server.
     pub hello: Hello,
-    /// The clients that it gets.
+    /// The node whose clients the server gets.
     pub local: Arc<LocalNode>,
-    /// The way to other nodes.
+    /// Relay to the other nodes.
     pub relay: Arc<Relay>,
-    /// What has come by it already.
+    /// Bytes that were read along with the upgrade request.
     pub read_ahead: Bytes,
-    /// Canceled once the node leaves.
+    /// Cancelled when the node drains.
     pub draining: CancellationToken,
-    /// Ends once the key of the backend holds no more.
+    /// Completes when the server's API key is no longer valid.
     pub revoked: AbortOnDropHandle<()>,
 }
 
 impl Link {
-    /// Has a shard's thread serve it to its end: what it says to that shard's clients, and they to it, wakes no
-    /// other.
+    /// Serves the link on a shard's thread, so that traffic with that shard's clients wakes no
+    /// other thread.
     pub fn serve_on_shard(self, stream: std::net::TcpStream) -> BoxFuture<()> {
         let shards = self.local.shards.clone();
         let nth = self.local.linked_servers.linked().len() % shards.len();
@@ -142,7 +142,7 @@ impl Link {
         })
     }
 
-    /// Serves it to its end.
+    /// Serves the link on the current task until it closes.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(self, stream: S) {
         self.serve_on(stream, NonShardThread).await;
     }
@@ -168,7 +168,7 @@ impl Link {
         let socket =
             WebSocketStream::from_partially_read(stream, read_ahead, role, Some(config)).await;
         let (mut out, mut incoming) = socket.split();
-        // Clients may come as soon as the backend knows that it is linked.
+        // Do this first: clients may connect as soon as the server knows that it is linked.
         local.hub.yield_namespaces(&local).await;
         let handshake = async {
             out.send(Message::Binary(wire::hello(&hello)))
@@ -202,7 +202,7 @@ impl Link {
             local.linked_servers.mark_accepting(&server);
         }
         let last_received_at = Arc::new(Mutex::new(Instant::now()));
-        // A task of its own: what ends a link is not looked at with each word.
+        // A separate task, so that these conditions are not polled for every message.
         let watchdog = AbortOnDropHandle::new(tokio::spawn(watch_for_close(
             last_received_at.clone(),
             revoked,
@@ -254,7 +254,8 @@ impl Link {
                 }
             }
         };
-        // Each is looked at only when it was woken: to look for a message is to clear a buffer for it.
+        // `FuturesUnordered` polls each half only when it is woken; every read attempt zeroes a
+        // buffer.
         let mut both = FuturesUnordered::from_iter([Either::Left(writing), Either::Right(reading)]);
         let reason = tokio::select! {
             Some(reason) = both.next() => reason,
@@ -268,8 +269,8 @@ impl Link {
     }
 }
 
-/// Waits until a link is over for another reason than the backend's word: it has been silent since it was heard
-/// last, its key is revoked, or the node leaves.
+/// Waits until the server has been silent for `IDLE_TIMEOUT`, its key is revoked, or the node
+/// drains.
 async fn watch_for_close(
     last_received_at: Arc<Mutex<Instant>>,
     revoked: AbortOnDropHandle<()>,
@@ -291,7 +292,7 @@ async fn watch_for_close(
     }
 }
 
-/// Who a backend says it is, and what it said with that.
+/// Reads the server's `ready` message, and returns it with any further requests in the same batch.
 async fn read_ready<S: AsyncRead + AsyncWrite + Unpin>(
     incoming: &mut SplitStream<WebSocketStream<S>>,
 ) -> Result<(Ready, Vec<ServerRequest>), CloseReason> {
@@ -328,7 +329,7 @@ async fn read_ready<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// What the shards go by.
+/// Extracts the server's identity and configuration from its `ready` message.
 fn server_info(ready: Ready) -> ServerInfo {
     let path = ready.path.map(|path| path.trim_end_matches('/').into());
     ServerInfo {
@@ -340,7 +341,7 @@ fn server_info(ready: Ready) -> ServerInfo {
     }
 }
 
-/// Others get its clients, and are told that it is gone.
+/// Marks a server as lost, which starts failover, and notifies the other servers.
 fn unregister(local: &LocalNode, relay: &Relay, server: &Arc<LinkedServer>, reason: &CloseReason) {
     let info = &server.info;
     let clients = server.clients();
@@ -366,7 +367,7 @@ fn unregister(local: &LocalNode, relay: &Relay, server: &Arc<LinkedServer>, reas
     relay.send_to_servers(local, &message);
 }
 
-/// Gives clients of backends that are gone to others, for as long as the node lives.
+/// Fails over the clients of lost servers for as long as the node runs.
 pub async fn run_failover_loop(local: Arc<LocalNode>) {
     const RETRY_INTERVAL: Duration = Duration::from_secs(1);
     loop {

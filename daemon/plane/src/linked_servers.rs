@@ -1,14 +1,16 @@
-//! The application's own processes that are linked to this node: which there are, whose clients they
-//! have, and what waits for each. Shards give clients to them and say what concerns these; the link
-//! takes it from here. Where there is none, or where one was lost, what clients say is kept for the next.
+//! Registry of linked servers: the application's own Socket.IO servers that are linked to this node.
 //!
-//! | module | what it is |
+//! Shards assign clients to a server and queue messages for it; `crate::link` drains the queue. If
+//! no server is available, or one is lost, messages stay queued until failover to another.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `word` | what is said between clients and backends |
-//! | `queue` | PURE: what waits for a backend, and what it has not dealt with yet |
-//! | `wanted` | PURE: which backend a client is for |
-//! | `verdict` | what applications say of clients that are about to connect |
-//! | `parted` | PURE: what was kept with clients that are gone |
+//! | `message` | messages between shards and linked servers |
+//! | `queue` | PURE: unsent and unacknowledged messages of one server |
+//! | `selector` | PURE: chooses a server for a client |
+//! | `replay` | PURE: rebuilds a lost server's messages for its successor |
+//! | `verdict` | pending requests to vet a client before it connects |
+//! | `retained_data` | PURE: `socket.data` of disconnected clients that may recover |
 
 pub mod message;
 mod queue;
@@ -39,79 +41,81 @@ use retained_data::RetainedData;
 use selector::ServerSelector;
 use verdict::{PendingVerdicts, Verdict};
 
-/// What clients of backends are held to.
+/// Limits and timeouts for the clients of linked servers.
 #[derive(Clone, Copy, Debug)]
 pub struct LinkSettings {
-    /// How long a client waits for a backend.
+    /// Maximum time that a client waits for a server or for its verdict.
     pub wait_timeout: Duration,
-    /// Bytes of clients' packets that may wait for one before these are not read on.
+    /// Bytes of client packets queued for one server above which backpressure pauses its clients.
     pub max_queue_bytes: usize,
-    /// Events in a second from one socket; 0 for no limit.
+    /// Maximum events per second from one socket; 0 for no limit.
     pub events_per_second: u32,
 }
 
-/// Paths of backends that are remembered at most.
+/// Maximum number of distinct server paths that are remembered.
 const MAX_PATHS: usize = 64;
 
-/// Words that a backend may have before it and still be given clients of others.
+/// Queue length above which failover delays giving a server more clients.
 const BUSY_QUEUE_LEN: usize = 1000;
 
-/// Who a backend is.
+/// Identity and configuration that a linked server reports about itself.
 #[derive(Clone, Debug, Default)]
 pub struct ServerInfo {
-    /// Tells it from all others, also at other nodes.
+    /// Server id, unique across the cluster.
     pub id: Arc<str>,
-    /// For people.
+    /// Human-readable name.
     pub name: String,
-    /// What it belongs to: backends of one application have the same clients.
+    /// Application name. Servers of the same application can take over each other's clients.
     pub application: Arc<str>,
-    /// The path that its clients use, without a slash at the end.
+    /// URL path that the server's clients use, without a trailing slash.
     pub path: Option<Arc<str>>,
-    /// Whether its clients go on with another when it is gone. Else they are closed, and come again.
+    /// Whether clients fail over to another server when this one is lost. If not, they are
+    /// disconnected and reconnect.
     pub supports_failover: bool,
 }
 
-/// A backend did not say whether a client may connect.
+/// The linked server timed out or was lost before it returned a verdict.
 #[derive(Debug)]
 pub struct NoVerdictError;
 
-/// One backend, for as long as it is linked, and until its clients are another's.
+/// A linked server. Outlives its link until all its clients have failed over.
 pub struct LinkedServer {
-    /// Tells it from all others that this node has had.
+    /// Node-local number, never reused. 0 is the placeholder.
     pub number: u64,
-    /// Who it is.
+    /// Identity and configuration.
     pub info: ServerInfo,
-    /// Connections that it has.
+    /// Number of connections assigned to the server.
     clients: AtomicUsize,
-    /// Whether it takes any.
+    /// Whether new clients may be assigned to the server.
     accepts_clients: AtomicBool,
-    /// Whether it is asked before they connect.
+    /// Whether the server must return a verdict before a client connects.
     vets_clients: AtomicBool,
     pending_verdicts: PendingVerdicts,
     queue: Mutex<MessageQueue>,
-    /// Notified when something waits.
+    /// Notified when a message is queued.
     has_messages: Notify,
-    /// Since when it is there no more.
+    /// When the link was lost.
     lost_at: OnceLock<Instant>,
-    /// From when something was said to it until it had dealt with that.
+    /// Time from queueing a message to the server's acknowledgement.
     pub latency: Histogram,
 }
 
-/// All of them.
+/// All linked servers of a node.
 pub struct LinkedServers {
-    /// What their clients are held to.
+    /// Limits and timeouts for their clients.
     pub settings: LinkSettings,
-    /// Those that take clients.
+    /// Servers whose link is up.
     linked: RwLock<Vec<Arc<LinkedServer>>>,
-    /// Those that were lost and may still have some; the first has those that found none.
+    /// Lost servers that may still have clients. The first is `placeholder`, which holds the
+    /// clients that found no server.
     lost: Mutex<Vec<Arc<LinkedServer>>>,
     placeholder: Arc<LinkedServer>,
-    /// Where clients of those that there were may ask for them.
+    /// URL paths of all servers that have linked so far.
     paths: RwLock<BTreeSet<Arc<str>>>,
     retained_data: Mutex<RetainedData>,
     next_server_number: AtomicU64,
     next_client_number: AtomicU64,
-    /// Notified when one has come or gone.
+    /// Notified when a server starts accepting clients or is lost.
     pub changed: Notify,
 }
 
@@ -131,45 +135,43 @@ impl LinkedServer {
         })
     }
 
-    /// Connections that it has.
+    /// Returns the number of connections assigned to the server.
     pub fn clients(&self) -> usize {
         self.clients.load(Relaxed)
     }
 
-    /// Bytes of clients' packets that it has not dealt with.
+    /// Returns the bytes of client packets that the server has not acknowledged.
     pub fn queued_bytes(&self) -> usize {
         self.queue().bytes()
     }
 
-    /// Since when it is there no more.
+    /// Returns when the link was lost, or `None` while it is up.
     pub(crate) fn lost_since(&self) -> Option<Instant> {
         self.lost_at.get().copied()
     }
 
-    /// It has one client more.
     pub(crate) fn add_client(&self) {
         self.clients.fetch_add(1, Relaxed);
     }
 
-    /// It has one client less.
     pub(crate) fn remove_client(&self) {
         self.clients.fetch_sub(1, Relaxed);
     }
 
-    /// Says something to it. Never waits.
+    /// Queues a message for the server. Never blocks.
     pub fn send(&self, message: ToServer) {
         self.queue().push(Arc::new(message), Instant::now());
         self.has_messages.notify_one();
     }
 
-    /// Says again what another has not dealt with.
+    /// Queues a message that a lost server did not acknowledge.
     pub(crate) fn resend(&self, message: Arc<ToServer>) {
         self.queue().push(message, Instant::now());
         self.has_messages.notify_one();
     }
 
-    /// Says to it what a client sent. False if that has to wait before it says more, as `limit` bytes
-    /// wait for the backend, or too large a part of that from this client.
+    /// Queues a client's packet. Returns `false` if the client must be paused, because the queue
+    /// exceeds `limit` bytes or the client exceeds its share of that.
     pub(crate) fn forward_packet(
         &self,
         client: ClientNumber,
@@ -185,7 +187,8 @@ impl LinkedServer {
         has_space
     }
 
-    /// What waits for it, once something does. To be called by one at a time; cancel-safe.
+    /// Waits for unsent messages and returns all of them. Supports one caller at a time;
+    /// cancel-safe.
     pub async fn next_batch(&self) -> Vec<Arc<ToServer>> {
         loop {
             let messages = self.queue().take_unsent();
@@ -196,8 +199,8 @@ impl LinkedServer {
         }
     }
 
-    /// It has dealt with so many of the words that it was given, in their order. Returns the clients that
-    /// had to wait, and may say more again.
+    /// Records that the server has processed the oldest `count` messages. Returns the paused
+    /// clients that may resume.
     pub fn acknowledge(&self, count: u64, limit: usize) -> Vec<ClientNumber> {
         let now = Instant::now();
         let mut queue = self.queue();
@@ -207,7 +210,7 @@ impl LinkedServer {
         queue.take_resumable(limit)
     }
 
-    /// Takes what it has not dealt with of some clients.
+    /// Removes and returns the unacknowledged messages of the selected clients.
     pub(crate) fn take_unacked(
         &self,
         is_selected: impl Fn(ClientNumber) -> bool,
@@ -216,22 +219,22 @@ impl LinkedServer {
             .remove(|message| message.client().is_some_and(&is_selected))
     }
 
-    /// It is asked from here on before clients connect.
+    /// Requires the server's verdict for every client that connects from now on.
     pub fn enable_vetting(&self) {
         self.vets_clients.store(true, Relaxed);
     }
 
-    /// It has answered such a question.
+    /// Delivers the server's verdict to the request that waits for it.
     pub fn resolve_verdict(&self, request_id: u64, verdict: Verdict) {
         self.pending_verdicts.resolve(request_id, verdict);
     }
 
-    /// Whether its clients stay when it is gone.
+    /// Returns whether clients stay connected after the server is lost.
     pub(crate) fn supports_failover(&self) -> bool {
         self.info.supports_failover || self.number == 0
     }
 
-    /// Forgets what is older than that: nobody waits for it any more.
+    /// Drops messages that were queued earlier than `before`.
     fn drop_older_than(&self, before: Instant) {
         self.queue().drop_older_than(before);
     }
@@ -242,7 +245,7 @@ impl LinkedServer {
 }
 
 impl LinkedServers {
-    /// None yet.
+    /// Creates an empty registry.
     pub fn new(settings: LinkSettings) -> Self {
         let placeholder = LinkedServer::new(0, ServerInfo::default());
         let _ = placeholder.lost_at.set(Instant::now());
@@ -259,7 +262,7 @@ impl LinkedServers {
         }
     }
 
-    /// One has come. It is given clients from `take` on.
+    /// Registers a newly linked server. It gets clients only after `mark_accepting`.
     pub fn register(&self, info: ServerInfo) -> Arc<LinkedServer> {
         if let Some(path) = &info.path {
             let mut paths = write(&self.paths);
@@ -272,18 +275,18 @@ impl LinkedServers {
         server
     }
 
-    /// A backend takes clients from here on.
+    /// Starts assigning clients to `server`.
     pub fn mark_accepting(&self, server: &LinkedServer) {
         server.accepts_clients.store(true, Relaxed);
         self.changed.notify_one();
     }
 
-    /// Whether clients of some backend use this path.
+    /// Returns whether any server, present or past, has used this URL path.
     pub fn serves_path(&self, path: &str) -> bool {
         read(&self.paths).contains(selector::trim_trailing_slash(path))
     }
 
-    /// One has gone: others get its clients.
+    /// Marks a server as lost, which triggers failover of its clients.
     pub fn mark_lost(&self, server: &Arc<LinkedServer>) {
         let _ = server.lost_at.set(Instant::now());
         server.pending_verdicts.cancel_all();
@@ -295,29 +298,31 @@ impl LinkedServers {
         self.changed.notify_one();
     }
 
-    /// Those that are there.
+    /// Returns the servers whose link is up.
     pub fn linked(&self) -> Vec<Arc<LinkedServer>> {
         read(&self.linked).clone()
     }
 
-    /// Clients that wait for one.
+    /// Returns the number of clients that are waiting for a server.
     pub fn waiting_clients(&self) -> usize {
         self.lost().iter().map(|server| server.clients()).sum()
     }
 
-    /// The one that a client is for, if it is there.
+    /// Returns the best accepting server for `selector`, if any.
     pub(crate) fn find(&self, selector: ServerSelector<'_>) -> Option<Arc<LinkedServer>> {
         selector.choose(&self.accepting()).cloned()
     }
 
-    /// The same; nobody, if there is none.
+    /// Like `find`, but falls back to the placeholder, which queues messages until a server links.
     pub(crate) fn find_or_placeholder(&self, selector: ServerSelector<'_>) -> Arc<LinkedServer> {
         self.find(selector)
             .unwrap_or_else(|| self.placeholder.clone())
     }
 
-    /// Asks the backend of a client that is about to connect whether it may, if that wants to be asked:
-    /// the backend, and what it says. An error if it does not answer.
+    /// Asks a connecting client's server whether to accept it, and returns the server with its
+    /// verdict.
+    ///
+    /// Returns `None` if no verdict is needed, and an error if the server does not reply.
     pub async fn request_verdict(
         &self,
         client: &ConnectionInfo,
@@ -338,38 +343,40 @@ impl LinkedServers {
         Ok(Some((server, verdict)))
     }
 
-    /// Whether any of them wants to be asked.
+    /// Returns whether any accepting server vets clients before they connect.
     pub fn any_vets_clients(&self) -> bool {
         self.accepting()
             .iter()
             .any(|it| it.vets_clients.load(Relaxed))
     }
 
-    /// Those that take clients.
+    /// Returns the servers that accept clients.
     fn accepting(&self) -> Vec<Arc<LinkedServer>> {
         let linked = read(&self.linked);
         let accepting = linked.iter().filter(|it| it.accepts_clients.load(Relaxed));
         accepting.cloned().collect()
     }
 
-    /// Whether one of them has much to do before it can have more clients.
+    /// Returns whether any accepting server has more than `BUSY_QUEUE_LEN` unacknowledged messages.
     pub(crate) fn any_busy(&self) -> bool {
         self.accepting()
             .iter()
             .any(|it| it.queue().len() > BUSY_QUEUE_LEN)
     }
 
-    /// A name for a client of this shard.
+    /// Allocates the number that identifies a client of `shard` on the link.
     pub(crate) fn allocate_client_number(&self, shard: usize) -> ClientNumber {
         message::client(self.next_client_number.fetch_add(1, Relaxed), shard)
     }
 
-    /// Those whose clients another is to get, if there is one; forgets what nobody waits for.
+    /// Returns the lost servers whose clients can now be reassigned or closed. Also drops expired
+    /// messages and fully drained servers.
     pub(crate) fn pending_failovers(&self) -> Vec<Arc<LinkedServer>> {
         let cutoff = Instant::now().checked_sub(self.settings.wait_timeout);
         let mut lost = self.lost();
         if let Some(cutoff) = cutoff {
-            // What waited for one that hung is still waited for.
+            // Count from the loss, not from queueing: a hung server's old messages must survive
+            // until failover.
             let lost = lost.iter().filter(|it| it.lost_since() < Some(cutoff));
             lost.for_each(|server| server.drop_older_than(cutoff));
         }
@@ -383,12 +390,13 @@ impl LinkedServers {
         left.cloned().collect()
     }
 
-    /// A client is gone and may come back to what a backend kept with it.
+    /// Stores the `socket.data` of a disconnected client in case it recovers.
     pub(crate) fn retain_data(&self, id: Arc<str>, data: Option<Bytes>) {
         lock(&self.retained_data).insert(id, data);
     }
 
-    /// What a backend kept with a client that is back; `None` if nobody knows.
+    /// Takes the stored `socket.data` of a recovered client. The outer `None` means that there is
+    /// no entry.
     pub(crate) fn take_retained_data(&self, id: &str) -> Option<Option<Bytes>> {
         lock(&self.retained_data).remove(id)
     }

@@ -1,12 +1,13 @@
-//! The way out to the other nodes: they are told where this node has members, and sent what is emitted
-//! here. What they send, and all questions, are the relay's. A node that is alone has nobody to tell.
+//! Outbound side of the cluster: announces this node's interest in rooms and forwards its emits.
 //!
-//! | module | what it is |
+//! `crate::relay` handles inbound traffic and all requests. Without a cluster, nothing is sent.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `frame` | PURE: an emit on its way between nodes, as bytes |
-//! | `just_kept` | PURE: events that peers are to have before the next emit |
-//! | `forward` | emits to the peers that have listeners |
-//! | `firsts` | conflated rooms whose first members came, and whose last values a peer may have |
+//! | `frame` | PURE: wire format of a forwarded emit |
+//! | `recent_commits` | PURE: recoverable events that peers must deliver before the next emit |
+//! | `forward` | forwards emits to interested peers |
+//! | `first_members` | conflated rooms whose latest value must be fetched from peers |
 
 mod first_members;
 mod forward;
@@ -36,25 +37,25 @@ use crate::{
 use first_members::FirstMemberQueue;
 use recent_commits::RecentCommits;
 
-/// How long a client waits for the peers to know of its rooms. They answer within milliseconds; one
-/// that does not is dead or cut off, and gossip finds that out within twice this.
+/// Maximum time that a client waits for peers to acknowledge its rooms. A healthy peer takes
+/// milliseconds; gossip detects a dead or partitioned one within twice this time.
 pub(crate) const INTEREST_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The other nodes.
+/// Handle to the other nodes of the cluster.
 #[derive(Default)]
 pub struct Peers {
-    /// Set once at start, if the node is one of several.
+    /// Set once at startup, if clustering is enabled.
     cluster: OnceLock<Cluster>,
     live: RwLock<LivePeers>,
     pub(crate) first_members: FirstMemberQueue,
     recent_commits: Mutex<RecentCommits>,
-    /// Notified when the peers know of more joins.
+    /// Notified when peers acknowledge more interest announcements.
     interest_acked: Notify,
-    /// Clients that were answered although a peer did not know of their rooms yet.
+    /// Number of replies sent to clients before all peers had acknowledged their rooms.
     barrier_timeouts: AtomicU64,
 }
 
-/// The live peers, by what ids say of them.
+/// The live peers, indexed for routing by connection and socket id.
 #[derive(Default)]
 struct LivePeers {
     by_boot: HashMap<BootTag, Arc<str>>,
@@ -64,7 +65,7 @@ struct LivePeers {
 /// A live peer.
 struct LivePeer {
     generation: u64,
-    /// Cancelled when it is one no more: its links say so much later.
+    /// Cancelled when the peer goes down. Its links notice that much later.
     gone: CancellationToken,
 }
 
@@ -75,44 +76,44 @@ impl Drop for LivePeer {
 }
 
 impl Peers {
-    /// The node is one of several from here on. To be called before clients come.
+    /// Attaches the cluster. Call before accepting clients.
     pub fn join(&self, cluster: Cluster) {
         let _ = self.cluster.set(cluster);
     }
 
-    /// The cluster, if the node is one of several.
+    /// Returns the cluster, if clustering is enabled.
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         self.cluster.get()
     }
 
-    /// Whether emits would not reach all other nodes yet.
+    /// Returns whether the node is still joining, so that emits would not reach all peers.
     pub fn is_joining(&self) -> bool {
         let lifecycle = self.cluster().map(Cluster::lifecycle);
         lifecycle == Some(Lifecycle::Joining)
     }
 
-    /// This node's first member came to a room; returns the number to wait for.
+    /// Announces a room's first member on this node. Returns the announcement's sequence number.
     pub(crate) fn announce_interest(&self, namespace: &str, room: &str) -> u64 {
         self.cluster()
             .map_or(0, |cluster| cluster.join(room_key(namespace, room)))
     }
 
-    /// A room is about to have members; returns the number to wait for. Until then it is announced for as
-    /// long as one that was left.
+    /// Announces a room that is about to get members, and returns the sequence number. The
+    /// announcement lingers for as long as that of a room that was just left.
     pub(crate) fn preannounce_interest(&self, namespace: &str, room: &str) -> u64 {
         let interest_seq = self.announce_interest(namespace, room);
         self.withdraw_interest(namespace, room);
         interest_seq
     }
 
-    /// This node's last member left a room.
+    /// Withdraws interest in a room after its last member on this node has left.
     pub(crate) fn withdraw_interest(&self, namespace: &str, room: &str) {
         if let Some(cluster) = self.cluster() {
             cluster.leave(room_key(namespace, room));
         }
     }
 
-    /// Whether every ready peer knows of the join of that number.
+    /// Returns whether every ready peer has acknowledged the announcement `interest_seq`.
     pub(crate) fn is_interest_acked(&self, interest_seq: u64) -> bool {
         match self.cluster() {
             Some(cluster) => interest_seq <= cluster.ack_watermark(),
@@ -120,8 +121,8 @@ impl Peers {
         }
     }
 
-    /// Waits until the peers know of every join of this node so far: what is emitted anywhere from
-    /// then on arrives. Bounded, as a peer may be about to die.
+    /// Waits until peers have acknowledged all announcements so far, after which emits on any node
+    /// reach the new members. Times out, because a peer may be failing.
     pub(crate) async fn wait_for_all_interest_acks(&self) {
         let Some(cluster) = self.cluster() else {
             return;
@@ -130,7 +131,8 @@ impl Peers {
             .await;
     }
 
-    /// Waits until every ready peer knows of the join of that number; says whether it does.
+    /// Waits up to `limit` for every ready peer to acknowledge `interest_seq`. Returns whether they
+    /// did.
     pub(crate) async fn wait_for_interest_ack(&self, interest_seq: u64, limit: Duration) -> bool {
         let acked = async {
             loop {
@@ -144,39 +146,39 @@ impl Peers {
         timeout(limit, acked).await.is_ok()
     }
 
-    /// The peers know of more joins.
+    /// Wakes the tasks that wait for peers to acknowledge an announcement.
     pub(crate) fn interest_acked(&self) {
         self.interest_acked.notify_waiters();
     }
 
-    /// A client was answered although a peer did not know of its rooms.
+    /// Counts a reply that was sent before all peers had acknowledged the client's rooms.
     pub(crate) fn record_barrier_timeout(&self) {
         self.barrier_timeouts.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Clients that were answered although a peer did not know of their rooms.
+    /// Returns the number of replies sent before all peers had acknowledged the client's rooms.
     pub fn barrier_timeouts(&self) -> u64 {
         self.barrier_timeouts.load(Ordering::Relaxed)
     }
 
-    /// Whether a peer has members of a room.
+    /// Returns whether any peer has members in a room.
     pub(crate) fn has_remote_members(&self, namespace: &str, room: &str) -> bool {
         self.interested_in_room(namespace, room) != 0
     }
 
-    /// The peer that holds the connections of a boot.
+    /// Returns the live peer that holds the connections with this boot tag.
     pub(crate) fn peer_by_boot_tag(&self, boot: BootTag) -> Option<Arc<str>> {
         self.live().by_boot.get(&boot).cloned()
     }
 
-    /// The live peers that a socket's id may name.
+    /// Returns the live peers whose name hashes to `tag`.
     fn peers_by_name_tag(&self, tag: NameTag) -> Vec<Arc<str>> {
         let live = self.live();
         let named = live.by_name.keys().filter(|name| name_tag(name) == tag);
         named.cloned().collect()
     }
 
-    /// Does something for a peer for as long as that is there.
+    /// Runs `work`, or returns `None` if `peer` goes down first.
     pub(crate) async fn run_while_alive<T>(
         &self,
         peer: &Peer,
@@ -189,13 +191,13 @@ impl Peers {
             entry.map(|entry| entry.gone.clone())
         };
         let Some(gone) = gone else {
-            // Its link came first.
+            // The link came up before gossip reported the peer.
             return Some(work.await);
         };
         gone.run_until_cancelled(work).await
     }
 
-    /// A peer is there.
+    /// Registers a live peer, replacing any earlier boot of it.
     pub(crate) fn peer_up(&self, peer: Peer) {
         let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
         let tag = boot_tag(&peer.name, peer.generation);
@@ -208,7 +210,7 @@ impl Peers {
         live.by_name.insert(peer.name, entry);
     }
 
-    /// A peer is gone.
+    /// Removes a peer that went down.
     pub(crate) fn peer_down(&self, name: &str) {
         let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
         live.by_boot.retain(|_, other| **other != *name);
@@ -220,7 +222,7 @@ impl Peers {
     }
 }
 
-/// A room as the cluster knows it.
+/// Returns the hash that identifies a room in the cluster.
 fn room_key(namespace: &str, room: &str) -> RoomKey {
     // A namespace ends at the first NUL.
     RoomKey::from_name(&room::key(namespace, room))

@@ -1,20 +1,19 @@
-//! Recoverable rooms: what a client missed can be replayed, or it is told that it cannot.
+//! Connection state recovery: replays the events that a client missed, or reports that it cannot.
 //!
-//! A recoverable emit is appended to the log of its room's slot, by the slot's owner, wherever that
-//! is, and only then delivered, with a cursor as the event's last argument. A client that returns
-//! with its cursor, to any node, gets what followed it, once and in order, or is told
-//! `recovered: false`. The rules (`docs/recovery.md`), and what runs them, are the cluster's
-//! ([`tidings_history`]); a node alone is a cluster of one.
+//! A recoverable emit is appended to the log of its room's slot by the slot's owner. Only then is it
+//! delivered, with a cursor as its last argument. A client that reconnects to any node with its
+//! cursor gets all later events, once and in order, or else `recovered: false`. [`tidings_history`]
+//! implements the rules in `docs/recovery.md`; a standalone node is a cluster of one.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `event` | an event in the log: what is delivered, and to whom not |
-//! | `record` | what of a socket is restored, in the record that the cluster keeps |
-//! | `copies` | PURE: one entry of an emit that is in many histories |
-//! | `following` | what a shard keeps for a socket that may be recovered |
-//! | `keep` | the store as the cluster sees it; what is read from it at a start |
-//! | `desk` | where shards and emitters ask for recovery |
-//! | `lost` | who may be coming back, so that limits of addresses do not hit them |
+//! | `event` | log format of an event and its exclusions |
+//! | `record` | the socket state stored in a recovery record |
+//! | `copies` | PURE: deduplicates an emit that was copied to many rooms |
+//! | `socket_state` | a shard's recovery state for one socket |
+//! | `store_adapter` | connects the log to the store, and loads it at startup |
+//! | `service` | the recovery API for shards and emitters |
+//! | `reconnect_allowance` | exempts reconnecting clients from per-address limits |
 
 pub(crate) mod copies;
 pub mod event;

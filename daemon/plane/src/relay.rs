@@ -1,21 +1,23 @@
-//! What comes from the other nodes, and what they are asked. What a peer sends is applied here and never
-//! forwarded again, except replicated rows for a node that it cannot reach. A node that is alone has a relay without a cluster, which does nothing.
+//! The relay handles traffic from peers and sends requests to them.
 //!
-//! | module | what it is |
+//! Input from a peer is applied locally and never forwarded again, except replicated rows for a node
+//! that the peer cannot reach. On a standalone node the relay has no cluster and does nothing.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `emit` | emits from peers |
-//! | `backends` | what backends say to one another |
-//! | `calls` | acknowledgements that a peer collects for this node, and this node for a peer |
-//! | `latest` | the last values of conflated rooms, asked for when a first member comes |
-//! | `question` | what nodes ask each other, and how it is answered |
-//! | `presence` | which users are in a room, told to peers and clients |
-//! | `replication` | sessions, users, admins, keys and cookie secrets, in every node's store |
-//! | `sessions` | sessions that have not been replicated to this node yet |
-//! | `revoking` | sessions that end, on all nodes |
-//! | `request` | PURE: a client's request on its way between nodes, as bytes |
-//! | `carry` | clients that reached another node than the one that holds their connection |
-//! | `query` | an operator's questions and acts, for the whole cluster |
-//! | `watching` | whoever looks by the admin UI, on any node |
+//! | `emit` | applies forwarded emits |
+//! | `linked_servers` | messages between linked servers |
+//! | `acks` | collects acknowledgements across nodes |
+//! | `latest_values` | fetches a conflated room's latest value for its first member |
+//! | `rpc` | requests between nodes, and their dispatch |
+//! | `presence` | syncs presence with peers and notifies clients |
+//! | `replication` | replicates sessions, users, admins, keys and cookie secrets |
+//! | `sessions` | looks up sessions that have not been replicated here yet |
+//! | `revocation` | ends sessions on all nodes |
+//! | `proxied_request` | PURE: wire format of a proxied poll or POST |
+//! | `client_proxy` | proxies clients to the node that holds their connection |
+//! | `query` | cluster-wide queries and operator actions |
+//! | `admin_watchers` | the Admin UI across nodes |
 
 mod acks;
 mod admin_watchers;
@@ -51,15 +53,15 @@ pub use revocation::EndedSessions;
 pub use sessions::SessionLookupError;
 use sessions::Sessions;
 
-/// What comes from the other nodes, and what they are asked.
+/// Handles traffic from peers and sends requests to them.
 pub struct Relay {
-    /// Itself, for what it does beside the caller.
+    /// For spawning tasks that outlive the caller.
     weak_self: Weak<Self>,
-    /// The way out to the other nodes.
+    /// Outbound side of the cluster.
     pub peers: Arc<Peers>,
-    /// The node that this belongs to.
+    /// This node; set by `attach`.
     local: OnceLock<Weak<LocalNode>>,
-    /// What it shows to whoever looks by the admin UI, if there is one.
+    /// The Admin UI's view of this node, if it is enabled.
     admin_view: OnceLock<Weak<dyn AdminView>>,
     ack_collections: AckCollections,
     sessions: Sessions,
@@ -68,7 +70,7 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// The relay of a node that has these peers.
+    /// Creates a relay for `peers`.
     pub fn new(peers: Arc<Peers>) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
@@ -82,17 +84,17 @@ impl Relay {
         })
     }
 
-    /// The node is there.
+    /// Attaches the local node once it has been built.
     pub fn attach(&self, local: &Arc<LocalNode>) {
         let _ = self.local.set(Arc::downgrade(local));
     }
 
-    /// The cluster, if the node is one of several.
+    /// Returns the cluster, if clustering is enabled.
     pub fn cluster(&self) -> Option<&Cluster> {
         self.peers.cluster()
     }
 
-    /// The node that this belongs to, once it is there and for as long as it is.
+    /// Returns the local node, or `None` before `attach` and after shutdown.
     pub fn local(&self) -> Option<Arc<LocalNode>> {
         self.local.get()?.upgrade()
     }

@@ -1,4 +1,4 @@
-//! What all shards of a node know of its rooms.
+//! Room state that all shards of a node share.
 
 mod latest_values;
 pub(crate) mod namespaces;
@@ -10,14 +10,14 @@ pub(crate) use namespaces::{NO_NAMESPACE, Namespaces};
 pub(crate) use presence::{PeerProgress, Presence, PresenceEvent, PresencePage, RoomUser};
 pub(crate) use registry::RoomRegistry;
 
-/// Shared by the shards and whoever emits to them.
+/// Node-wide index of namespaces, rooms, latest values and presence, shared by shards and emitters.
 #[derive(Debug, Default)]
 pub struct RoomIndex {
-    /// Which shards have members of which rooms.
+    /// The shards that have members in each room.
     pub registry: RoomRegistry,
-    /// The last value of conflated rooms.
+    /// The latest value of each conflated room.
     pub(crate) latest_values: LatestValues,
     pub(crate) namespaces: Namespaces,
-    /// Which users are in the rooms of channels with presence.
+    /// The users in each room that has presence enabled.
     pub(crate) presence: Presence,
 }

@@ -1,33 +1,36 @@
-//! The data plane. A shard is one thread that owns a share of the node's connections, their
-//! sockets, its part of every room and its outboxes.
+//! Shards. Each is one thread that owns some of the node's connections, with their sockets, room
+//! memberships and outboxes.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `machine` | PURE: one connection's protocol state |
-//! | `rooms` | PURE: who is in which room |
+//! | `thread` | the event loop |
+//! | `state` | everything that a shard owns |
+//! | `state_cell` | access to that state from the shard's tasks |
+//! | `inline_delivery` | fast path: delivery on the caller's thread while the shard is parked |
+//! | `context` | state shared by all shards of a node |
+//! | `command` | the mailbox's commands, and shard metrics |
+//! | `timers` | PURE: the timer queue |
+//! | `connection` | a connection and its outbox limits |
+//! | `state_machine` | PURE: one connection's protocol state |
+//! | `incoming` | handles input from clients |
+//! | `polling` | routes HTTP polls and POSTs to a shard |
+//! | `backpressure` | pauses reading from a client |
+//! | `flush` | queues frames and writes outboxes |
+//! | `close`, `closing_handshake` | teardown of connections, sockets and WebSockets |
+//! | `connect` | handles CONNECT, from the packet to the reply |
+//! | `admit` | authentication and record lookup |
+//! | `app_admission` | approval by a linked server or by the handler |
+//! | `connect_reply` | the CONNECT reply, replay and buffered events |
+//! | `effects` | applies a handler's effects |
+//! | `rooms` | PURE: room membership |
+//! | `interest_barrier` | delays replies until peers know of a join |
+//! | `snapshot_buffer` | buffers emits while a snapshot is read |
+//! | `deliver`, `coalesce` | delivery of emits to outboxes, singly and in batches |
 //! | `conflate` | PURE: at most one value per interval |
-//! | `timers` | PURE: when what is due |
-//! | `command` | what reaches a shard from elsewhere |
-//! | `plane` | what the shards of a node share |
-//! | `target` | what operators see of sockets, and do with them |
-//! | `connect` | a client's way in, from its CONNECT to the answer |
-//! | `admit` | who comes in, and with what to catch up on |
-//! | `connection` | a connection, and how much may wait for its client |
-//! | `goodbyes` | WebSockets that are closed and still have something to say |
-//! | `state` | all that a shard owns |
-//! | `shared`, `loan` | how its tasks have that; and others, while it sleeps |
-//! | `incoming`, `effects`, `deliver`, `run`, `query` | what it does with it |
-//! | `polling` | what clients ask of it by HTTP |
-//! | `decision` | sockets over which an application decides before they are in |
-//! | `welcome` | the answer to CONNECT, and what follows it |
-//! | `linked`, `succession` | clients whose backends decide over them; and when those are gone |
-//! | `pause` | clients that are not read until their backends have room |
-//! | `records` | what recoverable rooms and coming back take |
-//! | `registering` | answers that wait until the peers know of a room's member |
-//! | `settling` | work that begins then, and what is held back for it |
-//! | `writing`, `ending` | outboxes to sockets; how connections and sockets end |
-//! | `watched` | what is told to whoever looks by the admin UI |
-//! | `thread` | the loop |
+//! | `recovery_records` | feeds and records of recoverable sockets |
+//! | `linked_clients`, `failover` | clients of linked servers, and their failover |
+//! | `target`, `query` | socket selectors, queries and operator actions |
+//! | `admin_events` | reports to the Admin UI |
 
 mod admin_events;
 mod admit;

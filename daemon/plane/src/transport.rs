@@ -1,11 +1,11 @@
-//! A WebSocket as a shard holds it.
+//! A shard's WebSocket transport and per-connection output queue.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `outbox` | PURE: what waits to be written to a connection |
-//! | `websocket` | the stream, and its writing half |
-//! | `reader` | its reading half |
-//! | `boundary` | PURE: where in a stream of frames a read ended |
+//! | `outbox` | PURE: a connection's output queue |
+//! | `websocket` | the stream, TLS and writing |
+//! | `reader` | decodes inbound messages |
+//! | `boundary` | PURE: detects whether a read ended between messages |
 
 mod boundary;
 pub mod outbox;

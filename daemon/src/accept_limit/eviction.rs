@@ -1,5 +1,5 @@
-//! PURE: connections that have not said anything yet. They give way to new ones when there is no place
-//! left, the one that was silent for longest first: silence must not keep callers away.
+//! PURE: tracks connections that have not sent anything yet, and evicts the oldest when the
+//! listener is full. This keeps idle connections from locking out real callers.
 
 use std::{
     collections::BTreeMap,
@@ -11,21 +11,21 @@ use tokio::sync::oneshot;
 
 use crate::locks::lock;
 
-/// What a connection is given for its first byte in any case.
+/// Minimum time that a connection gets to send its first byte before it can be evicted.
 const MIN_IDLE_BEFORE_EVICTION: Duration = Duration::from_secs(1);
 
-/// The silent connections of a listener; clones share them.
+/// The idle connections of one listener. Clones share the same set.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdleConnections(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     last_id: u64,
-    /// In the order in which they came, with when that was.
+    /// Accept time and eviction signal of each connection, oldest first.
     by_id: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
 }
 
-/// One silent connection, until it is dropped.
+/// Keeps a connection registered as idle until it is dropped.
 #[derive(Debug)]
 pub(super) struct IdleGuard {
     connections: IdleConnections,
@@ -34,7 +34,7 @@ pub(super) struct IdleGuard {
 }
 
 impl IdleConnections {
-    /// A connection came in.
+    /// Registers a newly accepted connection.
     pub(super) fn register(&self, now: Instant) -> IdleGuard {
         let (evict_tx, evict_rx) = oneshot::channel();
         let mut state = lock(&self.0);
@@ -49,7 +49,8 @@ impl IdleConnections {
         }
     }
 
-    /// Has the oldest go, unless it has only come; says whether there was one.
+    /// Evicts the oldest connection, unless it was accepted only recently. Returns whether one was
+    /// evicted.
     pub(super) fn evict_oldest(&self, now: Instant) -> bool {
         let mut state = lock(&self.0);
         let oldest = state.by_id.first_entry();
@@ -61,7 +62,7 @@ impl IdleConnections {
 }
 
 impl IdleGuard {
-    /// Returns when this one has to go. Cancel-safe.
+    /// Completes when this connection is evicted. Cancel-safe.
     pub(super) async fn evicted(&mut self) {
         if (&mut self.evict_rx).await.is_err() {
             std::future::pending().await

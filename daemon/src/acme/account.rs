@@ -1,4 +1,4 @@
-//! The node's account with the CA (RFC 8555, section 7.3).
+//! The node's ACME account (RFC 8555, section 7.3).
 
 use instant_acme::{Account, ExternalAccountKey, NewAccount};
 
@@ -10,7 +10,8 @@ use super::{
 };
 use crate::config;
 
-/// The account that was kept, if there is one with this CA.
+/// Loads the stored account for the configured CA, if any, and updates its contacts if they
+/// changed.
 pub(super) async fn load(
     settings: &config::Acme,
     store: &AcmeStore,
@@ -36,7 +37,7 @@ pub(super) async fn load(
     Ok(Some(account))
 }
 
-/// Another account, which is kept.
+/// Creates an account with the CA and persists it.
 pub(super) async fn create(
     settings: &config::Acme,
     store: &AcmeStore,
@@ -50,7 +51,7 @@ pub(super) async fn create(
         only_return_existing: false,
     };
     let builder = Account::builder_with_http(Box::new(https.clone()));
-    // The settings' check has seen that it can be read.
+    // Configuration validation has ensured that the key decodes.
     let key = settings.hmac_key();
     let binding = key.map(|key| ExternalAccountKey::new(settings.eab_kid.clone(), &key));
     let (account, credentials) = builder

@@ -1,4 +1,4 @@
-//! Why there is no certificate.
+//! ACME errors and their classification.
 
 use std::{error::Error, io};
 
@@ -10,63 +10,64 @@ use super::{
     schedule::{RATE_LIMIT_BACKOFF_SECS, order_state},
 };
 
-/// Why there is no certificate. The old one is as it was.
+/// Error from obtaining a certificate. The current certificate is unaffected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AcmeError {
-    /// The CA does not answer, or says no.
+    /// The CA is unreachable or returned an error.
     #[error(transparent)]
     Ca(#[from] instant_acme::Error),
-    /// The CA did not see the proof.
+    /// The CA could not validate the challenge.
     #[error("the CA could not see that {domain} leads here: {reason}")]
     ValidationFailed {
         domain: String,
-        /// What the CA says.
+        /// The CA's explanation.
         reason: String,
     },
-    /// The CA knows no way that this node can go.
+    /// The CA does not offer the TLS-ALPN-01 challenge for this domain.
     #[error("the CA offers no TLS-ALPN-01 for {0}")]
     NoChallenge(String),
-    /// The order can come to no certificate any more.
+    /// The order has become invalid.
     #[error("the CA has ended the order: {0}")]
     OrderInvalid(String),
-    /// The CA has no such order.
+    /// The CA does not know the order.
     #[error("the CA knows nothing of the order that was under way: {0}")]
     OrderNotFound(instant_acme::Error),
-    /// What the CA sent cannot be shown.
+    /// The issued certificate cannot be served.
     #[error("the CA's certificate cannot be used: {0}")]
     BadCertificate(#[from] CertificateError),
-    /// What the CA sent is for other names.
+    /// The issued certificate does not cover all domains.
     #[error("the CA's certificate is not for all of the domains")]
     DomainMismatch,
-    /// A key or a certificate of this node's own could not be made.
+    /// Generating a key or a challenge certificate failed.
     #[error("a key could not be made: {0}")]
     KeyGeneration(#[from] rcgen::Error),
-    /// What was made cannot be shown.
+    /// Building the TLS configuration failed.
     #[error("TLS cannot be set up: {0}")]
     Tls(#[from] rustls::Error),
-    /// Nobody can vouch for the CA.
+    /// The CA certificates in `acme.ca` cannot be loaded.
     #[error("acme.ca cannot be used: {0}")]
     CaCerts(String),
-    /// What must be kept could not be.
+    /// Reading or writing the ACME state failed.
     #[error("the data folder: {0}")]
     Disk(#[from] io::Error),
-    /// What cannot be counted is not asked: restarts would hammer the CA.
+    /// The retry state cannot be persisted. No order is placed then, because restarts would bypass
+    /// the backoff.
     #[error("the CA is not asked: attempts cannot be counted: {0}")]
     PersistRetryState(io::Error),
 }
 
 impl AcmeError {
-    /// Whether the same may succeed a little later.
+    /// Returns whether retrying the same request may succeed.
     pub(super) fn is_transient(&self) -> bool {
         match (self, self.status_and_problem_type()) {
             (Self::Ca(_), Some((status, kind))) => order_state::is_transient(status, kind),
-            // There was no answer, or none that makes sense.
+            // There was no response, or a malformed one.
             (Self::Ca(_), None) => true,
             _ => false,
         }
     }
 
-    /// Whether the order that was under way is of no use any more.
+    /// Returns whether the pending order must be discarded.
     pub(super) fn invalidates_order(&self) -> bool {
         match self {
             Self::ValidationFailed { .. }
@@ -84,7 +85,7 @@ impl AcmeError {
         }
     }
 
-    /// For how many seconds the CA wants to be left alone.
+    /// Returns the number of seconds that the CA wants the client to wait before retrying.
     pub(super) fn retry_after_secs(&self) -> i64 {
         let retry_after = self
             .error_response()
@@ -97,14 +98,16 @@ impl AcmeError {
         retry_after.unwrap_or(limited)
     }
 
-    /// Whether the CA has named this type of problem.
+    /// Returns whether the CA reported the problem type `name`.
     pub(super) fn is_problem(&self, name: &str) -> bool {
         self.status_and_problem_type()
             .is_some_and(|(_, kind)| kind == name)
     }
 
-    /// Whether an order may do that names no certificate to replace: the CA says no, and not to all
-    /// orders, or does not do as RFC 9773 has it.
+    /// Returns whether a failed order is worth retrying without the `replaces` field.
+    ///
+    /// This is the case if the CA rejected it for a reason that does not apply to every order, or
+    /// does not follow RFC 9773.
     pub(super) fn may_be_caused_by_replaces(&self) -> bool {
         let general_problems = [
             "accountDoesNotExist",
@@ -123,7 +126,7 @@ impl AcmeError {
         }
     }
 
-    /// Why the CA does not show an order.
+    /// Wraps an error from fetching an order, detecting that the CA does not know the order.
     pub(super) fn from_order_lookup(error: instant_acme::Error) -> Self {
         let failure = Self::Ca(error);
         let rejection = failure.status_and_problem_type();
@@ -135,7 +138,7 @@ impl AcmeError {
         }
     }
 
-    /// The status and the kind of problem that the CA answered with.
+    /// Returns the HTTP status and the ACME problem type of the CA's error response.
     pub(super) fn status_and_problem_type(&self) -> Option<(u16, &str)> {
         let Self::Ca(error) = self else { return None };
         if let instant_acme::Error::Api(problem) = error {
@@ -154,13 +157,13 @@ impl AcmeError {
     }
 }
 
-/// The type of a problem without what all have in common (RFC 8555, 6.7).
+/// Returns a problem's type without the common URN prefix (RFC 8555, 6.7).
 fn problem_type(problem: &Problem) -> &str {
     let name = problem.r#type.as_deref().unwrap_or_default();
     name.rsplit(':').next().unwrap_or_default()
 }
 
-/// The CA cannot be reached, or does not answer.
+/// The CA is unreachable or did not respond in time.
 #[derive(Debug, thiserror::Error)]
 #[error("the CA at {host}: {reason}")]
 pub(super) struct TransportError {
@@ -168,17 +171,17 @@ pub(super) struct TransportError {
     pub(super) reason: Box<dyn Error + Send + Sync>,
 }
 
-/// The CA, or a server in front of it, says no.
+/// An HTTP error response from the CA or from a proxy in front of it.
 #[derive(Debug, thiserror::Error)]
 #[error("the CA at {host} {}", self.describe())]
 pub(super) struct ErrorResponse {
     pub(super) host: String,
     pub(super) status: StatusCode,
-    /// Its reason, if the answer has one.
+    /// The ACME problem document, if the body is one.
     pub(super) problem: Option<Problem>,
-    /// Where its customer is to look, such as at terms that have changed (RFC 8555, 7.3.3).
+    /// URL that the operator should visit, for example to accept new terms (RFC 8555, 7.3.3).
     pub(super) instance_url: Option<String>,
-    /// For how many seconds it wants to be left alone.
+    /// Value of the `Retry-After` header, in seconds.
     pub(super) retry_after_secs: Option<i64>,
 }
 

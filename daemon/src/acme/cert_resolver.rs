@@ -1,4 +1,5 @@
-//! What a TLS handshake is answered with: the certificate, or the proof that a CA looks for.
+//! Selects the certificate for a TLS handshake: the node's own, or a TLS-ALPN-01 challenge
+//! response.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,10 +14,10 @@ use rustls::{
 use super::acme_error::AcmeError;
 use crate::reloadable::Reloadable;
 
-/// The application protocol of TLS-ALPN-01, by which a CA says what it has come for (RFC 8737, 6.2).
+/// ALPN protocol with which a CA requests the TLS-ALPN-01 challenge (RFC 8737, 6.2).
 pub(crate) const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 
-/// Proofs that a CA may look for now, by domain. A cheap handle.
+/// Active challenge certificates, by domain. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Challenges(Reloadable<BTreeMap<String, Arc<CertifiedKey>>>);
 
@@ -27,7 +28,7 @@ impl Default for Challenges {
 }
 
 impl Challenges {
-    /// Shows a domain's proof to whoever comes for it.
+    /// Starts serving the challenge response for `domain`.
     pub(super) fn publish(&self, domain: &str, key: &KeyAuthorization) -> Result<(), AcmeError> {
         let certificate = Arc::new(challenge_certificate(domain, key.digest().as_ref())?);
         let mut certificates = BTreeMap::clone(&self.0.load());
@@ -36,13 +37,13 @@ impl Challenges {
         Ok(())
     }
 
-    /// Takes all proofs away: there is no order that they are for.
+    /// Stops serving all challenge responses.
     pub(super) fn clear(&self) {
         self.0.replace(BTreeMap::new());
     }
 }
 
-/// A certificate that says that this node knows the challenge (RFC 8737, 3).
+/// Creates the self-signed certificate that answers a challenge (RFC 8737, 3).
 fn challenge_certificate(domain: &str, digest: &[u8]) -> Result<CertifiedKey, AcmeError> {
     let key = KeyPair::generate()?;
     let mut params = CertificateParams::new(vec![domain.to_owned()])?;
@@ -50,14 +51,15 @@ fn challenge_certificate(domain: &str, digest: &[u8]) -> Result<CertifiedKey, Ac
     let certificate = params.self_signed(&key)?;
     let chain = vec![certificate.der().clone()];
     let keys = ring::default_provider().key_provider;
-    // Not compared with the certificate, which has an extension that webpki knows nothing of.
+    // Skip the key consistency check: webpki rejects the certificate's ACME extension.
     Ok(CertifiedKey::new(chain, keys.load_private_key(key.into())?))
 }
 
-/// Chooses what to answer.
+/// Certificate resolver that serves challenge responses to the CA and the real certificate to
+/// clients.
 #[derive(Debug)]
 pub(super) struct CertResolver {
-    /// The node's certificate; without one clients are refused.
+    /// The node's certificate. Without one, client handshakes fail.
     certificate: Option<Arc<CertifiedKey>>,
     challenges: Challenges,
 }
@@ -74,7 +76,7 @@ impl CertResolver {
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let mut protocols = hello.alpn().into_iter().flatten();
-        // A CA asks for nothing else.
+        // A validating CA offers no other protocol.
         if protocols.next() == Some(ACME_TLS_ALPN) && protocols.next().is_none() {
             let domain = hello.server_name()?.to_ascii_lowercase();
             return self.challenges.0.load().get(&domain).cloned();

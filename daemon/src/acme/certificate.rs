@@ -1,4 +1,4 @@
-//! A certificate that a CA has issued, with its key.
+//! An issued certificate and its private key.
 
 use std::{io, sync::Arc};
 
@@ -8,16 +8,16 @@ use x509_parser::extensions::GeneralName;
 
 use crate::tls::Validity;
 
-/// A certificate that can be shown.
+/// A parsed certificate chain and key, ready to be served.
 pub(super) struct Certificate {
     pub(super) pair: Arc<CertifiedKey>,
     pub(super) lifetime: Validity,
-    /// The CA that issued it.
+    /// ACME directory URL of the issuing CA.
     pub(super) directory: String,
     domains: Vec<String>,
 }
 
-/// Why a text is no certificate.
+/// Error from loading a certificate.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CertificateError {
     #[error("it cannot be read: {0}")]
@@ -31,7 +31,7 @@ pub(super) enum CertificateError {
 }
 
 impl Certificate {
-    /// Reads chain and key.
+    /// Parses a PEM string that contains both the chain and the key.
     pub(super) fn parse(directory: &str, pem: &str) -> Result<Self, CertificateError> {
         let chain = tidings_base::pem::certificates(pem)?;
         let key = tidings_base::pem::private_key(pem)?;
@@ -46,13 +46,13 @@ impl Certificate {
         })
     }
 
-    /// Its own, without those that vouch for it.
+    /// Returns the end-entity certificate.
     pub(super) fn leaf(&self) -> &CertificateDer<'static> {
-        // It was read from there.
+        // `parse` has checked that the chain is not empty.
         &self.pair.cert[0]
     }
 
-    /// A number that is random, and always the same for this certificate.
+    /// Returns a pseudo-random number that is stable for this certificate.
     pub(super) fn jitter_seed(&self) -> u64 {
         let digest: [u8; 32] = Sha256::digest(self.leaf()).into();
         digest
@@ -61,12 +61,12 @@ impl Certificate {
             .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     }
 
-    /// Whether it is for any of these.
+    /// Returns whether the certificate covers at least one of `domains`.
     pub(super) fn covers_any(&self, domains: &[String]) -> bool {
         domains.iter().any(|domain| self.covers_domain(domain))
     }
 
-    /// Whether it is for all of these.
+    /// Returns whether the certificate covers all of `domains`.
     pub(super) fn covers_all(&self, domains: &[String]) -> bool {
         domains.iter().all(|domain| self.covers_domain(domain))
     }
@@ -77,7 +77,7 @@ impl Certificate {
     }
 }
 
-/// When a certificate is valid, and for which names.
+/// Extracts the validity period and the DNS names from a certificate.
 fn lifetime_and_domains(certificate: &CertificateDer<'_>) -> Option<(Validity, Vec<String>)> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let lifetime = Validity::from_certificate(&parsed);
@@ -93,7 +93,7 @@ fn lifetime_and_domains(certificate: &CertificateDer<'_>) -> Option<(Validity, V
     Some((lifetime, domains.collect()))
 }
 
-/// A chain with its key below it. CAs end lines and chains in several ways, and some leave lines empty.
+/// Concatenates a PEM chain and key, normalizing the line endings and blank lines that vary by CA.
 pub(super) fn join_pem(chain: &str, key: &str) -> String {
     let lines = chain.lines().chain(key.lines()).map(str::trim);
     let lines = lines.filter(|line| !line.is_empty());
@@ -104,7 +104,7 @@ pub(super) fn join_pem(chain: &str, key: &str) -> String {
 pub(super) mod tests {
     use super::*;
 
-    /// A certificate for these names, and its key.
+    /// Generates a self-signed certificate for `names` and returns it with its key.
     pub(in super::super) fn pem(names: &[&str]) -> (String, String) {
         let key = rcgen::KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
@@ -134,7 +134,7 @@ pub(super) mod tests {
         assert!(matches!(parsed, Err(CertificateError::KeyMismatch(_))));
     }
 
-    /// RFC 8555, section 9.1, has the chain as RFC 7468 does, which permits any end of a line.
+    /// RFC 8555, section 9.1, refers to RFC 7468, which permits any line ending.
     #[test]
     fn chain_parses_with_any_line_ending() {
         let (chain, key) = pem(&["a.example"]);
@@ -143,7 +143,7 @@ pub(super) mod tests {
         for variant in [
             chain.replace('\n', "\r\n"),
             format!("\r\n{}\r\n\r\n", chain.replace('\n', " \r\n")),
-            // Nothing ends the last line.
+            // No trailing newline.
             chain.trim_end().to_owned(),
         ] {
             assert_eq!(join_pem(&variant, &key), plain, "{variant:?}");

@@ -1,4 +1,4 @@
-//! The way to the CA: one HTTPS request on a connection of its own, under a deadline.
+//! HTTPS client for the CA. Each request has its own connection and a timeout.
 
 use std::{
     error::Error,
@@ -30,41 +30,41 @@ use super::{
 };
 use crate::{config, dial, locks::lock, tls};
 
-/// How long the CA may take for an answer.
+/// Timeout for one request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Far above any chain of certificates.
+/// Response size limit, far above any certificate chain.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// What is taken for years by a CA is a mistake.
+/// Cap on `Retry-After`. A value of more than a year is assumed to be a mistake.
 const MAX_RETRY_AFTER_SECS: i64 = 365 * 86_400;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Asks the CA. A cheap handle.
+/// HTTP client used by `instant_acme`. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct HttpsClient {
     tls: TlsConnector,
     hints: Arc<Mutex<ResponseHints>>,
 }
 
-/// What the CA's last answer says that the client of ACME passes over.
+/// Values from the CA's last response that `instant_acme` does not expose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ResponseHints {
-    /// In how many seconds it wants to be asked again.
+    /// Value of the `Retry-After` header, in seconds.
     pub(super) retry_after_secs: Option<i64>,
-    /// Until when there is what it tells of, Unix seconds.
+    /// Expiry of the returned resource, in Unix seconds.
     pub(super) expires_at: Option<i64>,
 }
 
 impl HttpsClient {
-    /// One that trusts whom the settings name.
+    /// Creates a client that trusts the CA certificates in `acme.ca`, if that is set.
     pub(super) async fn from_settings(settings: &config::Acme) -> Result<Self, AcmeError> {
         let ca_file = settings.ca.clone();
         run_blocking_io(move || Self::new(ca_file.as_deref())).await
     }
 
-    /// Trusts the authorities in this file alone, or those that browsers trust.
+    /// Creates a client that trusts only the certificates in `ca_file`, or else the public roots.
     fn new(ca_file: Option<&Path>) -> Result<Self, AcmeError> {
         let roots = match ca_file {
             None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
@@ -76,7 +76,7 @@ impl HttpsClient {
         })
     }
 
-    /// What else the last answer says. One is asked for at a time.
+    /// Returns the hints from the last response. Assumes that requests are made one at a time.
     pub(super) fn hints(&self) -> ResponseHints {
         *lock(&self.hints)
     }
@@ -119,7 +119,7 @@ impl ResponseHints {
             #[serde(rename = "expires")]
             expires_at: String,
         }
-        // Certificates and errors have none.
+        // Certificate and error responses have no `expires` field.
         let body: Option<ExpiresField> = serde_json::from_slice(response.body()).ok();
         let expires_at = body.and_then(|it| OffsetDateTime::parse(&it.expires_at, &Rfc3339).ok());
         Self {
@@ -129,11 +129,11 @@ impl ResponseHints {
     }
 }
 
-/// `Retry-After` in seconds, which may be a date (RFC 9110, 10.2.3).
+/// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3), into seconds.
 fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let seconds = if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        // More digits than fit are a long time, too.
+        // Saturate if the number overflows.
         (!text.is_empty()).then(|| text.parse().unwrap_or(i64::MAX))?
     } else {
         let until = httpdate::parse_http_date(text).ok()?;
@@ -143,8 +143,10 @@ fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<i64> {
     Some(seconds.min(MAX_RETRY_AFTER_SECS))
 }
 
-/// An answer as the client of ACME can read it, or why there is none: it takes each refusal for a problem
-/// in JSON, and does not tell how long the CA wants to be left alone.
+/// Adapts a response for `instant_acme`, or converts it into an error.
+///
+/// That crate assumes that every error body is a JSON problem document, and does not report
+/// `Retry-After`.
 fn normalize_response(
     host: String,
     mut response: Response<Bytes>,
@@ -156,7 +158,8 @@ fn normalize_response(
     }
     let status = response.status();
     if !status.is_client_error() && !status.is_server_error() {
-        // It refuses to know when to renew without one, and adds what it finds to the time of day.
+        // `instant_acme` requires this header for renewal information and adds it to the current
+        // time unchecked.
         let retry_after = HeaderValue::from(retry_after.unwrap_or(LONG_RETRY_SECS));
         response.headers_mut().insert(RETRY_AFTER, retry_after);
         return Ok(response);
@@ -167,7 +170,7 @@ fn normalize_response(
         kind.ends_with(":badNonce")
     });
     if is_nonce && status == StatusCode::BAD_REQUEST {
-        // It tries another one.
+        // `instant_acme` retries with a fresh nonce.
         return Ok(response);
     }
     let instance: Option<InstanceField> = serde_json::from_slice(response.body()).ok();
@@ -189,12 +192,12 @@ async fn send_request(
     if head.uri.scheme_str() != Some("https") {
         return Err("it names an address without TLS".into());
     }
-    // Addresses of IPv6 stand in brackets.
+    // IPv6 addresses are enclosed in brackets.
     let host = authority.host().trim_matches(['[', ']']).to_owned();
     let stream = dial::connect(&host, authority.port_u16().unwrap_or(443)).await?;
     let stream = tls.connect(ServerName::try_from(host)?, stream).await?;
     let (mut requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with `requests`.
+    // The connection task ends when `requests` is dropped.
     tokio::spawn(connection);
     let host = HeaderValue::from_str(authority.as_str())?;
     head.headers.insert(HOST, host);
@@ -232,7 +235,7 @@ mod tests {
         assert_eq!(retry_after("Sat, 01 Jan 2000 00:00:59 GMT"), Some(60));
         assert_eq!(retry_after("Fri, 31 Dec 1999 00:00:00 GMT"), Some(0));
         assert_eq!([retry_after("soon"), retry_after("-5")], [None, None]);
-        // Added to the time of day it would be too much for it.
+        // Uncapped, this would overflow when added to the current time.
         assert_eq!(
             retry_after("99999999999999999999999"),
             Some(MAX_RETRY_AFTER_SECS)

@@ -1,16 +1,16 @@
-//! What operators see of the certificate's making.
+//! ACME status for health checks and metrics.
 
 use std::{fmt, sync::Mutex};
 
 use super::{schedule::RetryState, store::StoredOrder};
 use crate::{app::accounts::rfc3339, locks::lock};
 
-/// What the CA has yet to do for an order; shown in plain words.
+/// Progress of a pending order. `Display` describes the step that the CA has yet to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingOrder {
-    /// When the order was made, Unix seconds.
+    /// Creation time of the order, in Unix seconds.
     pub(crate) ordered_at: i64,
-    /// Whether the CA has seen that the domains lead here.
+    /// Whether the CA has validated the domains.
     pub(crate) is_validated: bool,
 }
 
@@ -29,29 +29,29 @@ impl fmt::Display for PendingOrder {
 #[derive(Debug)]
 pub(super) struct Metrics(Mutex<AcmeStatus>);
 
-/// How it stands.
+/// Snapshot of the ACME client's state and counters.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AcmeStatus {
-    /// Certificates that were issued since the start.
+    /// Certificates issued since startup.
     pub(crate) issued: u64,
-    /// Attempts that have failed since the start.
+    /// Failed attempts since startup.
     pub(crate) failed: u64,
-    /// Those that have failed in a row.
+    /// Failed attempts since the last success.
     pub(crate) consecutive_failures: u32,
-    /// When the CA is asked next, Unix seconds.
+    /// Time of the next attempt, in Unix seconds.
     pub(crate) next_attempt_at: i64,
-    /// Why the last attempt failed, if it did.
+    /// Error of the last attempt, if it failed.
     pub(crate) last_error: Option<String>,
-    /// What the CA has yet to do, if an order is under way.
+    /// The pending order, if any.
     pub(crate) pending_order: Option<PendingOrder>,
-    /// What the log has named of that.
+    /// The order state that was last logged.
     logged_order: Option<PendingOrder>,
-    /// The CA's page about when it wants the certificate renewed, if it names one.
+    /// URL at which the CA explains its suggested renewal window, if it provides one.
     pub(crate) explanation_url: Option<String>,
 }
 
 impl Metrics {
-    /// Begins with what an earlier run has left.
+    /// Initializes the status from the previous run's state.
     pub(super) fn new(retry: RetryState, order: Option<&StoredOrder>) -> Self {
         let last_error = (retry.failures > 0).then(|| "failed before the last start".to_owned());
         Self(Mutex::new(AcmeStatus {
@@ -63,7 +63,8 @@ impl Metrics {
         }))
     }
 
-    /// The CA has something to do. Whether that belongs into the log: once, and only if it `is_slow`.
+    /// Records the pending order's progress. Returns whether to log it: once per state, and only if
+    /// `is_slow`.
     pub(super) fn record_pending_order(&self, pending: PendingOrder, is_slow: bool) -> bool {
         let mut status = lock(&self.0);
         status.pending_order = Some(pending);
@@ -74,12 +75,11 @@ impl Metrics {
         is_new
     }
 
-    /// There is no order any more.
     pub(super) fn clear_pending_order(&self) {
         lock(&self.0).pending_order = None;
     }
 
-    /// The order goes its way, whatever went wrong before.
+    /// Clears the last error because the order is making progress again.
     pub(super) fn clear_last_error(&self) {
         lock(&self.0).last_error = None;
     }

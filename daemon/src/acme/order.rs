@@ -1,5 +1,6 @@
-//! An order: made, proved and followed to its certificate (RFC 8555, section 7.4), however long the CA
-//! takes and however often the node starts anew in between.
+//! Creates, validates and finalizes an ACME order (RFC 8555, section 7.4).
+//!
+//! The order is persisted, so it survives restarts however long the CA takes.
 
 use std::time::Duration;
 
@@ -23,11 +24,10 @@ use super::{
 };
 use crate::config;
 
-/// From when on a wait is worth a line in the log.
+/// Wait after which a pending order is logged.
 const SLOW_WAIT_THRESHOLD: Duration = Duration::from_secs(10);
 
-/// Orders a certificate by the account that was kept, or by a new one if there is none or the CA has
-/// forgotten it. The order is kept.
+/// Creates and persists an order. Creates an account first if there is none or the CA has lost it.
 pub(super) async fn create(
     settings: &config::Acme,
     store: &AcmeStore,
@@ -63,8 +63,8 @@ pub(super) async fn create(
     Ok(order)
 }
 
-/// An order that says which certificate it is to take the place of, so that the CA's limits do not count
-/// it (RFC 9773, section 5).
+/// Creates an order that names the certificate it replaces, which exempts it from the CA's rate
+/// limits (RFC 9773, section 5).
 async fn new_order(
     account: &Account,
     settings: &config::Acme,
@@ -82,7 +82,8 @@ async fn new_order(
     {
         let order = NewOrder::new(&domains).replaces(replaced);
         match account.new_order(&order).await.map_err(AcmeError::from) {
-            // It was replaced before, is of another account, or the CA knows nothing of this.
+            // The certificate was already replaced, belongs to another account, or the CA lacks ARI
+            // support.
             Err(error) if error.may_be_caused_by_replaces() => {
                 tracing::debug!(%error, "the order names no certificate that it replaces");
             }
@@ -92,7 +93,8 @@ async fn new_order(
     Ok(account.new_order(&NewOrder::new(&domains)).await?)
 }
 
-/// Follows an order for some minutes, and keeps how it stands. `None` if the CA needs longer.
+/// Drives an order for up to a few minutes and persists its progress. Returns `None` if the CA
+/// needs longer.
 pub(super) async fn poll(
     settings: &config::Acme,
     store: &AcmeStore,
@@ -143,7 +145,7 @@ pub(super) async fn poll(
     }
 }
 
-/// Keeps an order as it stands.
+/// Saves the order to disk.
 pub(super) async fn persist(
     store: &AcmeStore,
     order: &store::StoredOrder,
@@ -152,21 +154,21 @@ pub(super) async fn persist(
     Ok(run_blocking_io(move || store.save_order(&order)).await?)
 }
 
-/// The time that is spent with an order without a break.
+/// State of one uninterrupted period of polling an order.
 struct OrderPoller<'a> {
     settings: &'a config::Acme,
     store: &'a AcmeStore,
     challenges: &'a Challenges,
     https: HttpsClient,
     stored: &'a mut store::StoredOrder,
-    /// The order as the CA told it last. None at first, and after trouble.
+    /// The order as last returned by the CA. `None` initially and after an error.
     latest: Option<Order>,
-    /// Whether the CA was told to look for the proofs.
+    /// Whether the CA has been asked to validate the challenges.
     challenges_submitted: bool,
 }
 
 impl OrderPoller<'_> {
-    /// Looks how the order stands, and does what comes next. Gives the chain once it is there.
+    /// Fetches the order's status and performs the next step. Returns the chain once it is issued.
     async fn step(&mut self) -> Result<Option<String>, AcmeError> {
         let mut order = self.refresh().await?;
         let reported_expiry = self.https.hints().expires_at;
@@ -177,7 +179,7 @@ impl OrderPoller<'_> {
         let chain = match order_state::next_step(order.state().status, self.challenges_submitted) {
             Step::SubmitChallenges => {
                 if let Err(error) = self.submit_challenges(&mut order).await {
-                    // Some CAs look at once, and what became of the order says more.
+                    // Some CAs validate immediately; the order's state then gives the better error.
                     let state = order.refresh().await;
                     let is_over = state.is_ok_and(|state| state.status == OrderStatus::Invalid);
                     return Err(if is_over {
@@ -190,7 +192,7 @@ impl OrderPoller<'_> {
             }
             Step::Finalize => {
                 self.finalize(&mut order).await?;
-                // Many issue at once, and name a pause nevertheless.
+                // Many CAs issue immediately but still send `Retry-After`.
                 match order.state().status {
                     OrderStatus::Valid => order.certificate().await?,
                     _ => None,
@@ -219,7 +221,8 @@ impl OrderPoller<'_> {
         order.map_err(AcmeError::from_order_lookup)
     }
 
-    /// Shows a proof for each domain that the CA has seen none of lately, and tells the CA.
+    /// Publishes a challenge response for each pending authorization and asks the CA to validate
+    /// it.
     async fn submit_challenges(&mut self, order: &mut Order) -> Result<(), AcmeError> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -233,7 +236,7 @@ impl OrderPoller<'_> {
             };
             self.challenges
                 .publish(&domain, &challenge.key_authorization())?;
-            // Else the CA was told before a restart, and is looking.
+            // Otherwise validation was requested before a restart and is in progress.
             if challenge.status == ChallengeStatus::Pending {
                 challenge.set_ready().await?;
             }
@@ -242,7 +245,8 @@ impl OrderPoller<'_> {
         Ok(())
     }
 
-    /// Hands in a key to sign. It is kept before: the answer may be lost, and the certificate made.
+    /// Submits the CSR. The key is persisted first, because the CA may issue the certificate even
+    /// if its response is lost.
     async fn finalize(&mut self, order: &mut Order) -> Result<(), AcmeError> {
         let key = match &self.stored.key {
             Some(key) => KeyPair::from_pem(key)?,
@@ -266,7 +270,7 @@ impl OrderPoller<'_> {
         finalized
     }
 
-    /// Keeps what was issued, if the disk lets it.
+    /// Parses the issued chain and stores it. A failure to store it is only logged.
     async fn issued_certificate(self, chain: &str) -> Result<Certificate, AcmeError> {
         let directory = self.stored.directory.clone();
         let pem = join_pem(chain, self.stored.key.as_deref().unwrap_or_default());
@@ -280,14 +284,15 @@ impl OrderPoller<'_> {
             store.delete_order()
         });
         if let Err(error) = saved.await {
-            // A CA gives few of the same: what was given is not thrown away.
+            // Serve it anyway: CAs strictly limit duplicate certificates.
             tracing::error!(%error, "the certificate is not kept; a restart fetches it again");
         }
         Ok(certificate)
     }
 }
 
-/// Why an order has ended: what the CA did not like of a proof, or what it says of the whole.
+/// Returns the error for an invalid order: that of a failed challenge if there is one, else the
+/// order's own.
 async fn failure_reason(order: &mut Order) -> AcmeError {
     let error = order.state().error.as_ref().map(ToString::to_string);
     let mut authorizations = order.authorizations();

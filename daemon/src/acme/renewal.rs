@@ -1,4 +1,4 @@
-//! What the CA says of a certificate's renewal (ARI, RFC 9773).
+//! Fetches ACME Renewal Information (ARI, RFC 9773) from the CA.
 
 use instant_acme::CertificateIdentifier;
 
@@ -13,8 +13,9 @@ use super::{
 };
 use crate::config;
 
-/// What the CA suggests for the certificate that is kept, with a number that is random and always the
-/// same for this certificate. `None` if there is nobody to ask.
+/// Fetches the renewal window of the stored certificate, along with the certificate's jitter seed.
+///
+/// Returns `None` if there is no certificate or account, or if the CA does not support ARI.
 pub(super) async fn fetch_renewal_info(
     settings: &config::Acme,
     store: &AcmeStore,
@@ -40,14 +41,15 @@ pub(super) async fn fetch_renewal_info(
     Ok(Some((renewal_info, current.jitter_seed())))
 }
 
-/// The certificate that one for these domains takes the place of, as the CA knows it.
+/// Returns the ARI identifier of `current` if a new order for the configured domains would replace
+/// it.
 pub(super) fn replaced_certificate_id(
     current: &Certificate,
     settings: &config::Acme,
 ) -> Option<CertificateIdentifier<'static>> {
     let is_replaced =
         current.directory == settings.directory.expose() && current.covers_any(&settings.domains);
-    // Some authorities sign without a key's identifier, and take part in none of this.
+    // Certificates without an authority key identifier cannot be used with ARI.
     certificate_id(current).ok().filter(|_| is_replaced)
 }
 

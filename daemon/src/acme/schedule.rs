@@ -1,10 +1,9 @@
-//! When to ask the CA, and when to ask again. Pure: times are Unix seconds, and random bytes are passed
-//! in.
+//! PURE: renewal times and retry backoff. Times are Unix seconds, and randomness is passed in.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `advice` | when the CA wants a certificate renewed |
-//! | `course` | what comes next for an order that is under way |
+//! | `ari` | renewal time suggested by the CA |
+//! | `order_state` | next step and poll delay for a pending order |
 
 pub(super) mod ari;
 pub(super) mod order_state;
@@ -17,9 +16,11 @@ use ari::AriState;
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 
-/// Waits after the first failures, in seconds; after further ones it is the last. Let's Encrypt
-/// permits five failed validations of a name in an hour, and pauses a name after some 1,150 in a row
-/// until its owner asks (letsencrypt.org, "Rate Limits"): these come to that in three years.
+/// Backoff after each consecutive failure, in seconds. The last value repeats.
+///
+/// Let's Encrypt permits five failed validations per name and hour, and pauses a name after about
+/// 1,150 consecutive failures until its owner intervenes (letsencrypt.org, "Rate Limits"). This
+/// schedule takes three years to reach that.
 const RETRY_BACKOFF_SECS: [i64; 9] = [
     60,
     5 * 60,
@@ -32,18 +33,18 @@ const RETRY_BACKOFF_SECS: [i64; 9] = [
     24 * HOUR,
 ];
 
-/// The least wait after the CA said that there were too many attempts, and not for how long.
+/// Minimum backoff after a rate limit error without `Retry-After`.
 pub(super) const RATE_LIMIT_BACKOFF_SECS: i64 = HOUR;
 
-/// What a wait is longer by at most, as a part of it: nodes that failed together shall not come again
-/// together.
+/// Jitter adds up to `1 / JITTER_DIVISOR` of the backoff, so that nodes that failed together do not
+/// retry together.
 const JITTER_DIVISOR: i64 = 4;
 
-/// The longest wait after a failure, with its jitter.
+/// Maximum backoff, including jitter.
 pub(super) const MAX_BACKOFF_SECS: i64 =
     RETRY_BACKOFF_SECS[RETRY_BACKOFF_SECS.len() - 1] * (JITTER_DIVISOR + 1) / JITTER_DIVISOR;
 
-/// When a certificate is to be renewed: two thirds through, as Let's Encrypt advises.
+/// Returns the default renewal time: two thirds into the lifetime, as Let's Encrypt recommends.
 pub(super) fn default_renewal_at(lifetime: Validity) -> i64 {
     lifetime.not_after - third_of_lifetime(lifetime)
 }
@@ -52,25 +53,27 @@ fn third_of_lifetime(lifetime: Validity) -> i64 {
     (lifetime.not_after - lifetime.not_before) / 3
 }
 
-/// What became of earlier attempts.
+/// Outcome of previous attempts, which determines the backoff.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RetryState {
-    /// Those that have failed since one did not.
+    /// Number of consecutive failures.
     pub(super) failures: u32,
-    /// Before it there is no other.
+    /// Earliest time of the next attempt.
     #[serde(rename = "next")]
     pub(super) next_attempt_at: i64,
-    /// When one succeeded last; 0 if none has. Unknown to releases before it, as what follows.
+    /// Time of the last success, or 0. This field and the next are absent in files from older
+    /// releases.
     #[serde(default)]
     pub(super) issued: i64,
-    /// Whether that was soon after the one before.
+    /// Whether the last success came soon after the one before it.
     #[serde(default)]
     #[serde(rename = "hurried")]
     pub(super) was_rapid_renewal: bool,
 }
 
 impl RetryState {
-    /// One more has failed. The CA wants to be left alone for `rest` seconds.
+    /// Returns the state after another failure. The backoff is at least `retry_after_secs`, up to a
+    /// day.
     pub(super) fn failed(self, now: i64, random: [u8; 2], retry_after_secs: i64) -> Self {
         let last = RETRY_BACKOFF_SECS.len() - 1;
         let wait = RETRY_BACKOFF_SECS[last.min(self.failures as usize)];
@@ -84,8 +87,10 @@ impl RetryState {
         }
     }
 
-    /// One has succeeded. By a clock that is wrong its certificate may have to be renewed at once,
-    /// and so may the next.
+    /// Returns the state after a success.
+    ///
+    /// Renewals are spaced out even then: with a wrong clock, every new certificate may appear to
+    /// be due at once.
     pub(super) fn issued(self, lifetime: Validity, now: i64) -> Self {
         Self {
             failures: 0,
@@ -96,19 +101,20 @@ impl RetryState {
     }
 }
 
-/// How soon after a hurried renewal there may be another.
+/// Returns the minimum time between a rapid renewal and the next one.
 fn rapid_renewal_cooldown(lifetime: Validity) -> i64 {
     third_of_lifetime(lifetime).min(DAY)
 }
 
-/// When to ask, given the certificate, if it is the one that is wanted.
+/// Returns when to order next. `certificate` is the validity of the current certificate, if it
+/// matches the settings.
 pub(super) fn next_attempt_at(
     certificate: Option<Validity>,
     advice: &AriState,
     state: RetryState,
     now: i64,
 ) -> i64 {
-    // A clock that was put back must not make it wait for years.
+    // Capped, so that setting the clock back cannot cause a wait of years.
     let retry = state.next_attempt_at.min(now + MAX_BACKOFF_SECS);
     let Some(lifetime) = certificate else {
         return if state.failures == 0 { now } else { retry };
@@ -120,10 +126,10 @@ pub(super) fn next_attempt_at(
         };
         return default_renewal_at(lifetime).max(earliest);
     };
-    // Whatever the CA says, there is time for attempts that fail.
+    // Whatever the CA suggests, reserve the last tenth of the lifetime for retries.
     let last = lifetime.not_after - (lifetime.not_after - lifetime.not_before) / 10;
     let earliest = match state.failures {
-        // A CA that wants each new one renewed at once gets no more than one a day.
+        // If the CA wants every new certificate renewed at once, renew at most once a day.
         0 if state.was_rapid_renewal => state.issued.min(now) + rapid_renewal_cooldown(lifetime),
         0 => 0,
         _ => retry,
@@ -140,7 +146,7 @@ mod tests {
         not_after: 1090 * DAY,
     };
 
-    /// What the CA wants, at the window's first moment.
+    /// Returns an ARI state that renews at the start of `window`.
     fn advice(window: (i64, i64)) -> AriState {
         let info = RenewalInfo {
             window,
@@ -182,7 +188,7 @@ mod tests {
             next_attempt_at(Some(NINETY_DAY_LIFETIME), issued),
             1060 * DAY
         );
-        // Other names were configured: what was issued last is of no use.
+        // The configured domains changed, so the last certificate is useless.
         assert_eq!(next_attempt_at(None, issued), now);
     }
 
@@ -200,7 +206,7 @@ mod tests {
         let failed = RetryState::default().failed(ahead, [9, 9], 0);
         let retried = next_attempt_at(None, &AriState::default(), failed, 1000 * DAY);
         assert_eq!(retried, 1000 * DAY + MAX_BACKOFF_SECS);
-        // Each certificate seems to be one that the CA wants renewed long ago.
+        // Every new certificate appears to be long past its suggested renewal window.
         let advice = advice((1059 * DAY, 1061 * DAY));
         let (mut state, mut now) = (RetryState::default(), ahead);
         for _ in 0..20 {
@@ -226,7 +232,7 @@ mod tests {
             [failed(RATE_LIMIT_BACKOFF_SECS), failed(5 * HOUR)],
             [HOUR, 5 * HOUR]
         );
-        // It is asked no more often than others, and not too rarely.
+        // `Retry-After` is clamped between the normal backoff and one day.
         assert_eq!([failed(1), failed(400 * DAY)], [60, DAY]);
     }
 
@@ -238,7 +244,7 @@ mod tests {
         };
         let revoked = advice((now - DAY, now - HOUR));
         assert!(next_attempt_at(&revoked, RetryState::default()) <= now);
-        // Later than it would be without advice, and with time left.
+        // The CA may postpone renewal, as long as time remains for retries.
         let later = advice((1065 * DAY, 1070 * DAY));
         assert_eq!(next_attempt_at(&later, RetryState::default()), 1065 * DAY);
         let late = advice((1089 * DAY, 1095 * DAY));
@@ -248,7 +254,7 @@ mod tests {
         assert_eq!(next_attempt_at(&revoked, failed), now + 60);
         let issued = RetryState::default().issued(NINETY_DAY_LIFETIME, now - HOUR);
         assert!(next_attempt_at(&revoked, issued) <= now);
-        // It wants the next one renewed, too.
+        // The CA wants the replacement renewed immediately, too.
         let again = issued.issued(NINETY_DAY_LIFETIME, now);
         assert_eq!(next_attempt_at(&revoked, again), now + DAY);
     }

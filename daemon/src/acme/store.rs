@@ -1,14 +1,13 @@
-//! The folder `acme/` in the data folder: the account, the certificate, and the attempts. Each file is
-//! for the daemon's user alone, and is after a power cut what it was or what it is to be.
+//! Persistent ACME state in the `acme/` subdirectory of the data directory.
 //!
-//! | file | what it is |
+//! Files are readable only by the daemon's user and are replaced atomically. All calls block.
+//!
+//! | file | contents |
 //! |---|---|
-//! | `account.json` | the account with the CA, with its key |
-//! | `certificate.pem` | the CA's address, the chain and its key: one file, so that they go together |
-//! | `order.json` | the order that is under way, with the key of the certificate to be |
-//! | `tries.json` | how many attempts have failed, and when there may be another |
-//!
-//! All calls wait for the disk.
+//! | `account.json` | the ACME account and its key |
+//! | `certificate.pem` | the CA's URL, the chain and its key, in one file so that they always match |
+//! | `order.json` | the pending order and the key for its certificate |
+//! | `tries.json` | the number of failed attempts and the time of the next one |
 
 use std::{
     collections::BTreeSet,
@@ -32,32 +31,32 @@ const CERTIFICATE_FILE: &str = "certificate.pem";
 const ORDER_FILE: &str = "order.json";
 const RETRY_STATE_FILE: &str = "tries.json";
 
-/// What stands before the address of the CA that has issued a certificate.
+/// Prefix of the line in `certificate.pem` that holds the CA's directory URL.
 const ISSUER_PREFIX: &str = "Issued by ";
 
-/// An order that is under way.
+/// A pending order, as persisted in `order.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredOrder {
-    /// The CA.
+    /// ACME directory URL of the CA.
     pub(super) directory: String,
     pub(super) domains: Vec<String>,
-    /// Its address at the CA.
+    /// URL of the order.
     pub(super) url: String,
-    /// When it was made, Unix seconds.
+    /// Creation time, in Unix seconds.
     #[serde(rename = "since")]
     pub(super) created_at: i64,
-    /// From when on it is followed no more.
+    /// Time after which the order is abandoned, in Unix seconds.
     #[serde(rename = "expires")]
     pub(super) expires_at: i64,
-    /// Before it the CA is not asked for it.
+    /// Earliest time of the next poll, in Unix seconds.
     #[serde(rename = "next")]
     pub(super) next_poll_at: i64,
-    /// The key of its certificate, PEM, from when on the CA was asked to issue it.
+    /// PEM private key for the certificate, set when the order is finalized.
     pub(super) key: Option<String>,
 }
 
 impl StoredOrder {
-    /// What the CA has yet to do for it.
+    /// Returns the order's progress for status reports.
     pub(super) fn to_pending(&self) -> PendingOrder {
         PendingOrder {
             ordered_at: self.created_at,
@@ -71,13 +70,13 @@ impl StoredOrder {
     }
 }
 
-/// An account with a CA.
+/// An ACME account, as persisted in `account.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoredAccount {
-    /// The CA.
+    /// ACME directory URL of the CA.
     pub(super) directory: String,
     pub(super) contact: Vec<String>,
-    /// With the key, as the client of ACME writes it.
+    /// Credentials including the key, as serialized by `instant_acme`.
     pub(super) credentials: Value,
 }
 
@@ -89,7 +88,7 @@ struct StoredRetryState {
     tries: RetryState,
 }
 
-/// The folder.
+/// Handle to the `acme/` directory.
 #[derive(Clone, Debug)]
 pub(super) struct AcmeStore(PathBuf);
 
@@ -98,7 +97,7 @@ impl AcmeStore {
         Self(path)
     }
 
-    /// The certificate that was kept, if there is one.
+    /// Loads the stored certificate, if there is one.
     pub(super) fn load_certificate(&self) -> Result<Option<Certificate>, CertificateError> {
         let Some(pem) = self.read(CERTIFICATE_FILE)? else {
             return Ok(None);
@@ -109,7 +108,7 @@ impl AcmeStore {
         Certificate::parse(directory.unwrap_or_default(), &pem).map(Some)
     }
 
-    /// Keeps a chain and its key.
+    /// Stores a PEM chain and its key.
     pub(super) fn save_certificate(&self, directory: &str, pem: &str) -> io::Result<()> {
         self.write_atomically(
             CERTIFICATE_FILE,
@@ -117,36 +116,35 @@ impl AcmeStore {
         )
     }
 
-    /// The account with this CA. One that cannot be read is as good as none.
+    /// Loads the account for the given CA. A corrupt file is treated as missing.
     pub(super) fn account(&self, directory: &str) -> io::Result<Option<StoredAccount>> {
         let text = self.read(ACCOUNT_FILE)?;
         let account: Option<StoredAccount> = text.and_then(|it| serde_json::from_str(&it).ok());
         Ok(account.filter(|account| account.directory == directory))
     }
 
-    /// Keeps an account.
     pub(super) fn save_account(&self, account: &StoredAccount) -> io::Result<()> {
         self.write_atomically(ACCOUNT_FILE, &serde_json::to_string(account)?)
     }
 
-    /// The order for these domains that is under way. One that cannot be read is as good as none.
+    /// Loads the pending order for the given CA and domains. An unreadable file is treated as
+    /// missing.
     pub(super) fn order(&self, directory: &str, domains: &[String]) -> Option<StoredOrder> {
         let text = self.read(ORDER_FILE).ok().flatten();
         let order: Option<StoredOrder> = text.and_then(|it| serde_json::from_str(&it).ok());
         order.filter(|order| order.is_for(directory, domains))
     }
 
-    /// Keeps an order as it stands.
     pub(super) fn save_order(&self, order: &StoredOrder) -> io::Result<()> {
         self.write_atomically(ORDER_FILE, &serde_json::to_string(order)?)
     }
 
-    /// Forgets the order: it has come to its end.
+    /// Deletes the pending order, if there is one.
     pub(super) fn delete_order(&self) -> io::Result<()> {
         ignore_not_found(fs::remove_file(self.0.join(ORDER_FILE))).map(drop)
     }
 
-    /// What became of attempts to get this certificate from this CA.
+    /// Loads the retry state for the given CA and domains, or returns the default.
     pub(super) fn retry_state(&self, directory: &str, domains: &[String]) -> RetryState {
         let text = self.read(RETRY_STATE_FILE).ok().flatten();
         let stored: Option<StoredRetryState> = text.and_then(|it| serde_json::from_str(&it).ok());
@@ -155,7 +153,6 @@ impl AcmeStore {
         same.map(|stored| stored.tries).unwrap_or_default()
     }
 
-    /// Keeps what became of them.
     pub(super) fn save_retry_state(
         &self,
         directory: &str,
@@ -176,7 +173,7 @@ impl AcmeStore {
 
     fn write_atomically(&self, name: &str, text: &str) -> io::Result<()> {
         files::create_private_dir(&self.0)?;
-        // A backup passes over what ends so.
+        // Backups skip files with this extension.
         let new = self.0.join(name).with_extension("new");
         ignore_not_found(fs::remove_file(&new))?;
         let mut file = files::create_private(&new)?;
@@ -265,7 +262,7 @@ mod tests {
             RetryState::default()
         );
 
-        // As the first release wrote it.
+        // Format written by the first release.
         let old = r#"{"directory":"https://ca","domains":["a.example"],"failures":2,"next":5}"#;
         store.write_atomically(RETRY_STATE_FILE, old).unwrap();
         let tries = store.retry_state("https://ca", &one);

@@ -1,4 +1,4 @@
-//! PURE: what the page asks for.
+//! PURE: parses the commands that the Admin UI sends.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -10,17 +10,17 @@ use crate::{
     shard::target::{SocketAction, Target},
 };
 
-/// Something to be done on all nodes.
+/// A command from the Admin UI, executed on all nodes.
 #[derive(Debug)]
 pub(super) enum AdminCommand {
-    /// Send an event.
+    /// Emit an event.
     Emit(EmitRequest),
-    /// Do something with sockets.
+    /// Make the targeted sockets join or leave a room, or disconnect them.
     SocketAction(Target, SocketAction),
 }
 
 impl AdminCommand {
-    /// What an event of the page asks for; nothing if it is not one of them, or is not well formed.
+    /// Parses an event from the UI. Returns `None` if it is unknown or malformed.
     pub(super) fn parse(event: &ClientEvent<'_>) -> Option<Self> {
         let args = &event.event.args[..];
         match &*event.event.name {
@@ -49,7 +49,7 @@ impl AdminCommand {
         }
     }
 
-    /// For the log: what is done, where, and to whom. Contents of events are not in it.
+    /// Describes the command and its target for the log, without event payloads.
     pub(super) fn describe(&self) -> String {
         match self {
             AdminCommand::Emit(request) => {
@@ -95,7 +95,7 @@ fn act(namespace: String, filter: Option<String>, act: SocketAction) -> Option<A
     Some(AdminCommand::SocketAction(target, act))
 }
 
-/// A namespace, a value and a filter, which may be left out.
+/// Parses the arguments `namespace, value[, filter]`.
 fn parse_action_args<T: DeserializeOwned>(
     args: &[&RawValue],
 ) -> Option<(String, T, Option<String>)> {
@@ -115,7 +115,7 @@ fn room_name(room: String) -> Option<String> {
     RoomName::check(&room).is_ok().then_some(room)
 }
 
-/// As with the reference, an empty filter is none.
+/// Treats an empty filter as absent, like the reference server.
 fn non_empty(filter: Option<String>) -> Option<String> {
     filter.filter(|filter| !filter.is_empty())
 }

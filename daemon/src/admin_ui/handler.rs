@@ -1,4 +1,4 @@
-//! The namespace, beside those of the application.
+//! `Handler` wrapper that adds the Admin UI namespace.
 
 use std::sync::Arc;
 
@@ -25,19 +25,19 @@ use crate::{
     reloadable::Reloadable,
 };
 
-/// A handler with the admin UI's namespace beside its own.
+/// Serves the Admin UI namespace and delegates all others to an inner handler.
 pub struct AdminUiHandler {
-    /// Decides over all other namespaces.
+    /// Handler for all other namespaces.
     inner: Arc<dyn Handler>,
     monitor: Arc<Monitor>,
     login: Arc<OperatorAuth>,
-    /// Where what is asked for is done.
+    /// Executes commands across the cluster.
     relay: Arc<Relay>,
     read_only: bool,
 }
 
 impl AdminUiHandler {
-    /// The admin UI beside a handler. Its logins are signed with `keyring` and counted against
+    /// Wraps `inner`. Session tokens are signed with `keyring`, and login attempts count against
     /// `limits`.
     pub fn new(
         config: &Config,
@@ -57,7 +57,7 @@ impl AdminUiHandler {
         }
     }
 
-    /// What the node's shards and task go by.
+    /// Returns the monitor, which the node's shards and the monitor task share.
     pub fn monitor(&self) -> Arc<Monitor> {
         self.monitor.clone()
     }
@@ -66,7 +66,7 @@ impl AdminUiHandler {
         namespace == self.monitor.events.namespace
     }
 
-    /// What the page may show and ask for.
+    /// Returns the features that the UI may use.
     fn supported_features(&self) -> Vec<&'static str> {
         let mut supported_features = vec!["AGGREGATED_EVENTS"];
         if self.monitor.detailed {
@@ -86,7 +86,7 @@ impl AdminUiHandler {
         supported_features
     }
 
-    /// Does what the page asks for, on all nodes.
+    /// Parses a command from the UI and executes it on all nodes.
     fn handle_command(&self, context: &mut SocketContext<'_>, event: &ClientEvent<'_>) {
         let (ip, session) = (context.socket.handshake.ip, context.socket.session);
         let Some(admin_command) = AdminCommand::parse(event) else {
@@ -163,7 +163,8 @@ impl Handler for AdminUiHandler {
         if !self.is_admin_namespace(context.socket.namespace) {
             return self.inner.connected(context);
         }
-        // Behind the answer to CONNECT, where the page listens for it; the reference sends it before.
+        // Sent after the CONNECT reply, when the UI is listening. The reference server sends it
+        // before.
         if let Some(session) = context.socket.session {
             context.emit(event("session", &(session,)));
         }

@@ -1,9 +1,9 @@
-//! Who may look, and for how long.
+//! Authentication of Admin UI operators.
 //!
-//! A page shows a name and a password, or what it was given when it did: a text that names the
-//! operator and its end, signed with the secrets of session cookies. So nothing has to be kept, and
-//! every node with the same secrets knows it. It also names what the operator's password was, and
-//! ends with that password.
+//! The UI presents a user name and password, or a session token from an earlier login. The token
+//! holds the operator's name and an expiry and is signed with the cookie secrets, so it needs no
+//! storage and is valid on every node that has those secrets. It also holds a fingerprint of the
+//! password, so changing the password invalidates it.
 
 use std::net::IpAddr;
 
@@ -24,28 +24,28 @@ use crate::{
     reloadable::Reloadable,
 };
 
-/// How long a login lasts; the reference's lasts as long.
+/// Lifetime of a session token, the same as in the reference server.
 const SESSION_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// What the page asks to log in upon; it looks for exactly this.
+/// Error message that makes the UI show its login form. The UI compares it exactly.
 const INVALID_CREDENTIALS: &str = "invalid credentials";
 
-/// What signed texts of this kind begin with: other texts are signed with the same secrets.
+/// Prefix that distinguishes these tokens from other values signed with the same secrets.
 const TOKEN_PREFIX: &str = "admin-ui";
 
-/// Tells an operator's password from others without telling it.
+/// Digest that identifies a password hash without revealing it.
 type PasswordFingerprint = String;
 
-/// The one operator of the configuration.
+/// The operator account from the configuration.
 pub struct Operator {
     name: String,
-    /// The argon2id hash of the password.
+    /// Argon2id hash of the password.
     hash: Secret,
     passwords: PasswordPool,
 }
 
 impl Operator {
-    /// An operator with the hash of a password.
+    /// Creates an operator from a name and a password hash.
     pub fn new(name: String, hash: Secret) -> Self {
         Self {
             name,
@@ -54,14 +54,15 @@ impl Operator {
         }
     }
 
-    /// Whether it is the name, wherever it differs in the same time.
+    /// Compares `name` with the operator's name in constant time.
     fn has_name(&self, name: &str) -> bool {
         let digest = |name: &str| Sha256::digest(name);
         digest(name).ct_eq(&digest(&self.name)).into()
     }
 
-    /// Whether the password is the one of that name, after the same time whether there is such a
-    /// name or not: the password's stamp if it is.
+    /// Verifies a name and password, and returns the password's fingerprint if both are correct.
+    ///
+    /// Takes equally long whether or not the name exists.
     async fn verify_password(
         &self,
         name: &str,
@@ -77,7 +78,7 @@ impl Operator {
     }
 }
 
-/// What the page shows.
+/// The `auth` payload that the UI sends with CONNECT.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct AuthPayload {
@@ -89,7 +90,7 @@ struct AuthPayload {
     session_id: Option<String>,
 }
 
-/// What a signed text says.
+/// Contents of a session token.
 #[derive(Debug, PartialEq, Eq)]
 struct TokenClaims {
     name: String,
@@ -97,11 +98,11 @@ struct TokenClaims {
     fingerprint: PasswordFingerprint,
 }
 
-/// Lets operators in.
+/// Authenticates operators and issues their session tokens.
 pub(super) struct OperatorAuth {
     operator: Operator,
     keyring: Reloadable<Keyring>,
-    /// Counts attempts.
+    /// Rate-limits login attempts.
     limits: Limits,
 }
 
@@ -114,7 +115,7 @@ impl OperatorAuth {
         }
     }
 
-    /// Judges a CONNECT payload.
+    /// Authenticates the `auth` payload of a CONNECT.
     pub(super) async fn admit(
         &self,
         auth: Option<&RawValue>,
@@ -136,8 +137,9 @@ impl OperatorAuth {
         let (Some(name), Some(password)) = (payload.username, payload.password) else {
             return Err(invalid_credentials());
         };
-        // Clients have names, too; neither they nor whoever guesses elsewhere shall use up the
-        // attempts of an operator. What is guessed in all is bounded by one hash at a time.
+        // Key the limit by prefix and IP, so that neither a client with the same name nor an
+        // attacker elsewhere can lock the operator out. Total guessing is bounded because only one
+        // hash runs at a time.
         let limit_key = format!("{TOKEN_PREFIX}\0{ip}\0{name}");
         if let Err(after) = self.limits.check_login(ip, &limit_key, now_ms) {
             tracing::warn!(%ip, %after, "too many attempts to log in to the admin UI");
@@ -172,14 +174,15 @@ impl OperatorAuth {
         }
     }
 
-    /// Whose a session is.
+    /// Returns the operator's name from a session token, or an empty string if the token is
+    /// invalid.
     pub(super) fn operator_name(&self, session: Option<&str>) -> String {
         let claims = session.and_then(|token| verify_token(&self.keyring.load(), token));
         claims.map(|claims| claims.name).unwrap_or_default()
     }
 }
 
-/// The socket lives no longer than its login.
+/// Builds an admission that disconnects the socket when its token expires.
 fn admission(token: String, expires_ms: u64) -> Admission {
     Admission {
         user: None,
@@ -189,7 +192,7 @@ fn admission(token: String, expires_ms: u64) -> Admission {
     }
 }
 
-/// Always the same: why is nobody's business.
+/// Returns the single error used for all failed logins, so that it reveals nothing.
 fn invalid_credentials() -> ConnectError {
     ConnectError::Permanent {
         message: INVALID_CREDENTIALS.to_owned(),
@@ -285,7 +288,7 @@ mod tests {
                 .await
                 .is_none()
         );
-        // The same password, hashed anew, is another one.
+        // Rehashing the same password changes its fingerprint.
         assert!(admit(&login("right", 0), again, NOW).await.is_none());
     }
 

@@ -1,6 +1,8 @@
-//! This node's one task for whoever looks, on any node: it knows whether there is somebody, has the
-//! shards note what happens if so, and emits that and the node's figures to the room of those who
-//! look. It alone begins and ends that, so the two cannot cross.
+//! Per-node task that streams events and statistics to Admin UI operators on any node.
+//!
+//! The task detects whether an operator is connected, turns the shards' event recording on and off
+//! accordingly, and emits to the operators' room. Only this task starts and stops recording, so the
+//! two cannot race.
 
 use std::{
     collections::BTreeMap,
@@ -30,41 +32,41 @@ use crate::{
     shard::state::ShardState,
 };
 
-/// Notes that the task takes at once.
+/// Maximum number of admin events received in one batch.
 const EVENT_BATCH_SIZE: usize = 256;
 
-/// Looks that wait for the task; nobody else fills this queue.
+/// Capacity of the queue of snapshot requests, which come only from operators.
 const SNAPSHOT_QUEUE_CAPACITY: usize = 16;
 
-/// How often figures are read.
+/// Interval at which the shards' counters are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Seconds between two reports of the figures.
+/// Interval between `server_stats` events.
 const REPORT_INTERVAL_SECS: u32 = 2;
 
-/// How often at most everybody looks again because notes were lost.
+/// Minimum time between snapshots that are resent because admin events were dropped.
 const MIN_RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long shards may take until a look goes on without them.
+/// Time after which a snapshot is returned without this node's sockets.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a node's shards and task go by.
+/// State shared between the Admin UI handler, the shards and the monitor task.
 pub struct Monitor {
-    /// Whether clients, rooms and events are shown, not figures alone.
+    /// Whether clients, rooms and events are reported in addition to statistics.
     pub(crate) detailed: bool,
-    /// Namespaces that are shown though nobody is in them.
+    /// Namespaces that are listed even when they are empty.
     namespaces: Vec<String>,
-    /// Bytes of sockets that one look shows: more would not fit into an outbox.
+    /// Size limit of a socket snapshot, chosen so that it fits in an outbox.
     max_snapshot_bytes: usize,
     relay: Arc<Relay>,
     snapshot_requests: mpsc::Sender<SnapshotRequest>,
-    /// Where the shards say what happens.
+    /// Queue into which the shards push admin events.
     pub(super) events: Arc<AdminEventQueue>,
-    /// For the task, which takes it.
+    /// Receiving ends of the queues, until the monitor task takes them.
     receivers: Mutex<Option<Receivers>>,
 }
 
-/// Somebody looks; what there is to see on this node.
+/// Request for a snapshot of this node's sockets.
 type SnapshotRequest = oneshot::Sender<Vec<AdminSocketView>>;
 
 type Receivers = (mpsc::Receiver<SnapshotRequest>, mpsc::Receiver<AdminEvent>);
@@ -87,8 +89,8 @@ impl Monitor {
         }
     }
 
-    /// What a socket in the room of those who look is to be shown first, before what happens from
-    /// now on.
+    /// Returns an effect that sends an operator the cluster-wide list of sockets, ordered before
+    /// any later events.
     pub(crate) fn snapshot_effect(&self) -> Effect {
         let (relay, detailed) = (self.relay.clone(), self.detailed);
         let (max_snapshot_bytes, rooms) = (self.max_snapshot_bytes, vec![OPERATORS_ROOM.into()]);
@@ -106,7 +108,7 @@ impl Monitor {
     async fn local_snapshot(&self) -> Vec<Box<RawValue>> {
         let (reply_tx, snapshot) = oneshot::channel();
         let request = async {
-            // The task ends with the node only.
+            // The task runs as long as the node does.
             let _ = self.snapshot_requests.send(reply_tx).await;
             snapshot.await.unwrap_or_default()
         };
@@ -140,7 +142,8 @@ impl AdminView for Monitor {
     }
 }
 
-/// As many as are shown; one that does not fit keeps no other out.
+/// Keeps as many sockets as the limits allow. An oversized one is skipped without excluding later
+/// ones.
 fn truncate_to_fit(
     mut sockets: Vec<Box<RawValue>>,
     max_snapshot_bytes: usize,
@@ -155,7 +158,7 @@ fn truncate_to_fit(
     sockets
 }
 
-/// Serves those who look for as long as the node lives.
+/// Runs the monitor task for the lifetime of the node.
 pub(crate) async fn run(local: Arc<LocalNode>, monitor: Arc<Monitor>) {
     let taken = lock(&monitor.receivers).take();
     let Some((mut snapshot_requests, mut notes)) = taken else {
@@ -166,7 +169,7 @@ pub(crate) async fn run(local: Arc<LocalNode>, monitor: Arc<Monitor>) {
     let mut batch = Vec::with_capacity(EVENT_BATCH_SIZE);
     let mut task = MonitorTask::new(local, monitor);
     loop {
-        // All are cancel-safe.
+        // All branches are cancel-safe.
         tokio::select! {
             reply_tx = snapshot_requests.recv() => match reply_tx {
                 Some(reply_tx) => task.handle_snapshot_request(reply_tx).await,
@@ -182,21 +185,22 @@ pub(crate) async fn run(local: Arc<LocalNode>, monitor: Arc<Monitor>) {
     }
 }
 
-/// What the task has.
+/// State of the monitor task.
 struct MonitorTask {
     local: Arc<LocalNode>,
     monitor: Arc<Monitor>,
-    /// Whether somebody looks.
+    /// Whether the shards are recording for an operator.
     watching: bool,
-    /// Seconds for which somebody was known to look who has not been shown anything.
+    /// Seconds for which an operator has been connected without requesting a snapshot from this
+    /// node.
     unserved_secs: u32,
-    /// Seconds since somebody looked.
+    /// Seconds since recording started.
     watched_secs: u32,
-    /// The figures at the last second.
+    /// Counters at the previous sample.
     last_totals: Totals,
-    /// What has happened since the last report.
+    /// Statistics collected since the last `server_stats` event.
     aggregated_events: Vec<AggregatedEvent>,
-    /// When everybody looked again.
+    /// Time when operators were last sent a fresh snapshot.
     last_resync_at: Option<Instant>,
 }
 
@@ -216,7 +220,7 @@ impl MonitorTask {
 
     async fn handle_snapshot_request(&mut self, reply_tx: SnapshotRequest) {
         let snapshot = self.start_watching().await;
-        // Whoever asked may have gone.
+        // The requester may have timed out.
         let _ = reply_tx.send(snapshot);
     }
 
@@ -237,7 +241,7 @@ impl MonitorTask {
         }
     }
 
-    /// Shards note what happens from here on; returns what there is.
+    /// Starts recording on all shards and returns their current sockets.
     async fn start_watching(&mut self) -> Vec<AdminSocketView> {
         let first = !std::mem::replace(&mut self.watching, true);
         self.unserved_secs = 0;
@@ -259,7 +263,7 @@ impl MonitorTask {
         snapshot
     }
 
-    /// Nobody looks any more.
+    /// Stops recording after the last operator has left.
     async fn stop_watching(&mut self) {
         self.watching = false;
         self.local
@@ -268,8 +272,9 @@ impl MonitorTask {
             .await;
     }
 
-    /// Somebody looks and has not asked: this node joined its cluster later, or was not reached. One
-    /// who comes just now will ask in a moment.
+    /// Handles an operator who has not requested a snapshot from this node, because the node joined
+    /// later or was unreachable. Waits briefly first, since a new operator's request may be in
+    /// flight.
     async fn serve_missed_operator(&mut self) {
         self.unserved_secs += 1;
         if self.unserved_secs > REPORT_INTERVAL_SECS {
@@ -295,14 +300,15 @@ impl MonitorTask {
         }
     }
 
-    /// Everybody looks again. Not waited for: this task is asked for it.
+    /// Resends the snapshot to all operators. Spawned, because building it sends a request to this
+    /// task.
     fn resync_operators(&mut self) {
         self.last_resync_at = Some(Instant::now());
         let relay = self.monitor.relay.clone();
         tokio::spawn(async move { relay.refresh_admin_views().await });
     }
 
-    /// Tells how the node is.
+    /// Emits this node's `server_stats` event to the operators.
     async fn emit_server_stats(&mut self) {
         let aggregated_events = std::mem::take(&mut self.aggregated_events);
         let local = &self.local;

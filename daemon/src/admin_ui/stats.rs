@@ -1,4 +1,4 @@
-//! What the node has done, second by second. Read from the figures that shards keep anyway.
+//! Per-second traffic statistics for the Admin UI, derived from the shards' existing counters.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -9,12 +9,11 @@ use crate::{
     shard::command::{ShardHandle, ShardMetrics},
 };
 
-/// What a node's shards have done since its start.
+/// Counters summed over all shards since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Totals {
-    /// Connections that are open.
     open_connections: u64,
-    /// Connections that ended, by [`Reason::ALL`].
+    /// Closed connections, indexed like [`Reason::ALL`].
     closes_by_reason: [u64; Reason::ALL.len()],
     packets_in: u64,
     packets_out: u64,
@@ -22,11 +21,11 @@ pub(super) struct Totals {
     bytes_out: u64,
 }
 
-/// What has happened in one second, in the form that the page knows.
+/// Count of one kind of event in one second, in the Admin UI's `aggregatedEvents` format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct AggregatedEvent {
-    /// The second, Unix milliseconds.
+    /// Start of the second, in Unix milliseconds.
     timestamp: u64,
     #[serde(rename = "type")]
     kind: &'static str,
@@ -36,7 +35,7 @@ pub(super) struct AggregatedEvent {
 }
 
 impl Totals {
-    /// As they are now.
+    /// Sums the current counters of `shards`.
     pub(super) fn from_shards(shards: &[ShardHandle]) -> Self {
         let sum = |counter: &dyn Fn(&ShardMetrics) -> u64| {
             shards.iter().map(|it| counter(&it.metrics)).sum()
@@ -51,7 +50,7 @@ impl Totals {
         }
     }
 
-    /// What has happened since `before`; what has not is left out.
+    /// Returns the non-zero differences from `before`.
     pub(super) fn events_since(&self, before: &Self, now_ms: u64) -> Vec<AggregatedEvent> {
         let timestamp = now_ms - now_ms % 1000;
         let event = |kind, sub_type, count| AggregatedEvent {

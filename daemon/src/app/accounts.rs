@@ -1,18 +1,17 @@
-//! Users, their sessions, the admins and the API keys, over the embedded store.
+//! Users, sessions, admins and API keys in the embedded store.
 //!
-//! The caller brings the time, in unix milliseconds.
+//! Callers pass in the current time in Unix milliseconds. In a cluster, each change is stored
+//! locally first and then replicated (`relay/replication.rs`).
 //!
-//! In a cluster each change is stored here first and then replicated (`relay/replication.rs`).
-//!
-//! | module | what it does |
+//! | module | contents |
 //! |---|---|
-//! | `sessions` | makes sessions, looks at them, ends them |
-//! | `changes` | the one way in which they come and go: kept here, and told to the sockets and the other nodes |
-//! | `secrets` | the generated secrets that sign cookies |
-//! | `replicated` | the effects of other nodes' changes |
+//! | `sessions` | creating, listing and revoking sessions |
+//! | `changes` | the single path that stores session changes and notifies sockets and peers |
+//! | `secrets` | generated cookie secrets |
+//! | `replicated` | side effects of changes made on other nodes |
 //!
-//! **Invariant:** no session that a login made outlives its user or its password: whoever changes
-//! either holds `changes` until the sessions are gone, and a login looks again once it holds it.
+//! **Invariant:** no session created by a login outlives its user or password. A change to either
+//! holds `write_lock` until the sessions are revoked, and a login rechecks the user under that lock.
 
 mod changes;
 mod replicated;
@@ -35,71 +34,73 @@ use std::time::{Duration, UNIX_EPOCH};
 use tidings_storage::{AccountTable, SYNCHRONIZED_KEY, Session, Store, StoreError, User};
 use tokio::sync::Mutex;
 
-/// The end of the year 9999, which is as far as RFC 3339 goes.
+/// End of the year 9999, the latest time that RFC 3339 can represent.
 pub(crate) const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
 const MAX_NAME_CHARS: usize = 128;
 const MAX_SESSION_ID_LEN: usize = 256;
 
-/// What [`Accounts::open`] needs to know.
+/// Options for [`Accounts::open`].
 #[derive(Clone, Default)]
 pub struct AccountOptions {
-    /// How long a session lasts when nobody says.
+    /// Default lifetime of a session.
     pub session_ttl: Duration,
-    /// The secrets of session cookies, the signing one first; none: one is made and kept.
+    /// Cookie secrets, of which the first signs. If empty, one is generated and stored.
     pub cookie_secrets: Vec<Secret>,
     /// An API key with all scopes.
     pub api_key: Option<Secret>,
-    /// Whether other nodes may have copies of the sessions.
+    /// Whether other nodes may hold copies of the sessions.
     pub is_clustered: bool,
-    /// The way to the sockets and to the other nodes; none where no node runs.
+    /// Relay for notifying sockets and peers. `None` when the CLI opens the store without a node.
     pub relay: Option<Arc<Relay>>,
 }
 
-/// Why something was not done. Nothing changed, unless the store failed in between: then doing it
-/// again completes it.
+/// Error from an account operation.
+///
+/// Nothing has changed unless the store failed midway, in which case retrying completes the
+/// operation.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
-    /// What was asked for cannot be.
+    /// An argument is invalid.
     #[error("{field} must be {allowed}")]
     Invalid {
-        /// Which part of it.
+        /// The invalid argument.
         field: &'static str,
-        /// What it may be.
+        /// Description of the valid values.
         allowed: &'static str,
     },
-    /// There is no such user, session, key or admin.
+    /// The user, session, key or admin does not exist.
     #[error("there is no such {0}")]
     NotFound(&'static str),
-    /// There is one already, and it is not to be replaced.
+    /// The entry already exists.
     #[error("there is such a {0} already")]
     Conflict(&'static str),
-    /// The name or the password is wrong; which of them is not said.
+    /// The name or the password is wrong. Deliberately does not say which.
     #[error("wrong user name or password")]
     WrongCredentials,
-    /// Too much of this is under way; worth trying again.
+    /// Too many operations are in progress. The caller may retry.
     #[error("too many requests are being worked on, try again")]
     Busy,
-    /// A password could not be hashed or checked.
+    /// Hashing or verifying a password failed.
     #[error("cannot check passwords: {0}")]
     PasswordHashing(String),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Another node may know, and did not say.
+    /// A lookup on other nodes failed, so the answer is unknown.
     #[error(transparent)]
     Lookup(SessionLookupError),
 }
 
-/// A user, without the password.
+/// A user as returned by the API, without the password hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct UserView {
-    /// The name to log in with, and the user id of the sessions.
+    /// Login name, which is also the user id of the user's sessions.
     pub name: String,
-    /// When it was added, as RFC 3339.
+    /// Creation time in RFC 3339 format.
     pub created: String,
 }
 
-/// The accounts of this node; a cheap handle.
+/// Manages users, sessions, admins and API keys. Cheap to clone.
 #[derive(Clone)]
 pub struct Accounts(Arc<Inner>);
 
@@ -112,13 +113,16 @@ struct Inner {
     session_ttl: Duration,
     is_clustered: bool,
     relay: Option<Arc<Relay>>,
-    /// Makes read-then-write one step, and keeps logins out while sessions are being ended.
+    /// Makes read-modify-write sequences atomic, and blocks logins while sessions are being
+    /// revoked.
     write_lock: Mutex<()>,
 }
 
 impl Accounts {
-    /// Takes up the accounts in `store`. Makes the secret that signs cookies if there is none; a node of a
-    /// cluster does so once it has synchronized.
+    /// Opens the accounts in `store`.
+    ///
+    /// Generates a cookie secret if there is none. A cluster node defers that until it has
+    /// synchronized.
     pub async fn open(store: Store, options: AccountOptions) -> Result<Self, AccountError> {
         let passwords = PasswordPool::default();
         secrets::migrate_legacy_secret(&store).await?;
@@ -127,10 +131,11 @@ impl Accounts {
             None if options.is_clustered => secrets::load_keyring(&store).await?,
             None => secrets::load_or_generate(&store, None).await?,
         };
-        // A store that has been in a cluster may return to it.
+        // A store that was once part of a cluster may rejoin it.
         let is_clustered = options.is_clustered || store.meta(SYNCHRONIZED_KEY).await?.is_some();
         let inner = Arc::new(Inner {
-            // Whoever floods the public login keeps neither backends nor admins waiting.
+            // Separate hashing pools, so that a flood of public logins cannot delay backends or
+            // admins.
             admins: Admins::new(
                 store.clone(),
                 PasswordPool::dedicated(),
@@ -157,23 +162,23 @@ impl Accounts {
         Ok(Self(inner))
     }
 
-    /// The API keys.
+    /// Returns the API keys.
     pub fn keys(&self) -> &ApiKeys {
         &self.0.keys
     }
 
-    /// Who may use the admin page.
+    /// Returns the accounts of the admin page.
     pub fn admins(&self) -> &Admins {
         &self.0.admins
     }
 
-    /// What signs and verifies session cookies.
+    /// Returns the keyring that signs and verifies session cookies.
     pub fn keyring(&self) -> &Reloadable<Keyring> {
         &self.0.keyring
     }
 
-    /// The ring of these secrets, for [`Accounts::keyring`] to go by; of the generated secrets, if
-    /// there are none.
+    /// Builds a replacement for [`Accounts::keyring`] from `secrets`, or from the generated secrets
+    /// if `secrets` is empty.
     pub async fn build_keyring(&self, secrets: &[Secret]) -> Result<Keyring, AccountError> {
         match configured_keyring(secrets) {
             Some(keyring) => Ok(keyring),
@@ -205,7 +210,7 @@ impl Accounts {
         Ok(UserView::from(user))
     }
 
-    /// Gives a user another password, and ends the sessions of the old one.
+    /// Changes a user's password and revokes the user's sessions.
     pub async fn set_password(
         &self,
         name: &str,
@@ -230,7 +235,7 @@ impl Accounts {
         .await
     }
 
-    /// Removes a user, and ends the user's sessions.
+    /// Removes a user and revokes the user's sessions.
     pub async fn remove_user(
         &self,
         name: &str,
@@ -241,8 +246,8 @@ impl Accounts {
             let ended = {
                 let _changes = this.0.write_lock.lock().await;
                 this.require_user(&name).await?;
-                // The user last: if the store fails in between, there is still a user to be removed
-                // again.
+                // Delete the user last, so that the removal can be retried if the store fails in
+                // between.
                 let ended = this.revoke_all_sessions(&name, now_ms).await?;
                 this.0.store.delete_user(&name, now_ms).await?;
                 ended
@@ -252,14 +257,13 @@ impl Accounts {
         .await
     }
 
-    /// All users, ordered by name.
+    /// Returns all users, ordered by name.
     pub async fn users(&self) -> Result<Vec<UserView>, AccountError> {
         let users = self.0.store.users().await?;
         Ok(users.into_iter().map(UserView::from).collect())
     }
 
-    /// Makes a session for who knows the password. The caller counts the attempt against its limits
-    /// first.
+    /// Verifies a password and creates a session. The caller must apply rate limits first.
     pub async fn login(
         &self,
         name: &str,
@@ -276,7 +280,8 @@ impl Accounts {
             return Err(AccountError::WrongCredentials);
         }
         let session = self.new_session(name, self.0.session_ttl, None, now_ms)?;
-        // Nobody who logs in waits for a peer that hangs: what it was not told it asks for.
+        // Do not wait for replication, as a peer may hang. A peer that misses the session looks it
+        // up.
         let (session, _replication) = self.store_session(session, None).await?;
         Ok(session)
     }
@@ -286,7 +291,8 @@ impl Accounts {
         user.ok_or(AccountError::NotFound("user"))
     }
 
-    /// Whether a live node is of a release that has users, admins and keys of its own.
+    /// Returns whether any live peer runs an older release that does not replicate users, admins
+    /// and keys.
     pub fn has_legacy_peers(&self) -> bool {
         let relay = self.0.relay.as_ref();
         relay.is_some_and(|relay| relay.replication_metrics().legacy_peers > 0)
@@ -298,7 +304,7 @@ impl Accounts {
         }
     }
 
-    /// An illegal name is that of nobody.
+    /// Looks up a user. An invalid name is treated as not found.
     async fn user(&self, name: &str) -> Result<Option<User>, StoreError> {
         if is_valid_user_id(name) {
             self.0.store.user(name).await
@@ -308,22 +314,24 @@ impl Accounts {
     }
 }
 
-/// Whether this can be a user id: 1 to 128 characters, none of them a control character. Anything
-/// else may be in it, as applications bring the ids they have (e-mail addresses, `auth0|…`); room
-/// names take it in as it is.
+/// Returns whether `user` is a valid user id: 1 to 128 characters, none of them a control
+/// character.
+///
+/// The rule is permissive because applications bring their own ids (email addresses, `auth0|…`).
+/// Ids are inserted into room names unchanged.
 pub fn is_valid_user_id(user: &str) -> bool {
     !user.is_empty()
         && user.chars().count() <= MAX_NAME_CHARS
         && !user.chars().any(char::is_control)
 }
 
-/// Whether this can be a session id: 1 to 256 printable ASCII characters.
+/// Returns whether `id` is a valid session id: 1 to 256 printable ASCII characters.
 pub fn is_valid_session_id(id: &str) -> bool {
     let printable = |b: u8| b == b' ' || b.is_ascii_graphic();
     (1..=MAX_SESSION_ID_LEN).contains(&id.len()) && id.bytes().all(printable)
 }
 
-/// A time as RFC 3339 in UTC, with milliseconds.
+/// Formats Unix milliseconds as RFC 3339 in UTC.
 pub fn rfc3339(ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(ms.min(MAX_TIMESTAMP_MS));
     humantime::format_rfc3339_millis(time).to_string()
@@ -333,7 +341,7 @@ pub(in crate::app) fn validate_user_id(user: &str) -> Result<(), AccountError> {
     validate_name("a user", user)
 }
 
-/// What is called as a user may be, names of keys among them.
+/// Validates a name, such as that of an API key, by the rules for user ids.
 pub(in crate::app) fn validate_name(field: &'static str, name: &str) -> Result<(), AccountError> {
     match is_valid_user_id(name) {
         true => Ok(()),
@@ -353,7 +361,7 @@ fn configured_keyring(secrets: &[Secret]) -> Option<Keyring> {
 }
 
 impl AccountError {
-    /// The code for an answer over HTTP or the command line.
+    /// Returns the error code for HTTP and CLI responses.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Invalid { .. } => "invalid_params",
@@ -365,7 +373,7 @@ impl AccountError {
         }
     }
 
-    /// The HTTP status that goes with the code.
+    /// Returns the HTTP status for this error.
     pub fn status(&self) -> u16 {
         match self {
             Self::Invalid { .. } => 400,

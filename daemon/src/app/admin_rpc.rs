@@ -1,5 +1,6 @@
-//! What the admin socket can be asked: the command line speaks it, the daemon answers it, and where no
-//! daemon runs the command line does both.
+//! RPC between the CLI and the daemon over the admin socket.
+//!
+//! If no daemon is running, the CLI performs account calls on the store itself.
 
 mod call;
 mod perform;
@@ -7,29 +8,29 @@ mod perform;
 pub(crate) use call::{AccountKind, AdminCall, CallError, URL_ESCAPE_SET};
 pub(crate) use perform::{THIS_NODE_ONLY_FIELD, perform};
 
-/// Where the admin socket tells of the cluster.
+/// Route that returns the cluster status.
 pub(crate) const CLUSTER_PATH: &str = "/admin/cluster";
 
-/// Where it gives a backup.
+/// Route that streams a backup.
 pub(crate) const BACKUP_PATH: &str = "/admin/backup";
 
-/// Where it tells of recoverable rooms.
+/// Route that returns the owners of recovery slots.
 pub(crate) const SLOTS_PATH: &str = "/admin/cluster/slots";
 
-/// Where it is told that a node will not come back; the node's id follows.
+/// Route that removes a node from the quorum; the node's id is appended.
 pub(crate) const FORGET_PATH_PREFIX: &str = "/admin/cluster/forget/";
 
-/// Where it says how the node is.
+/// Route that returns the health summary.
 pub(crate) const HEALTH_PATH: &str = "/admin/health";
 
-/// Where it says everything about itself.
+/// Route that returns the detailed health report.
 pub(crate) const DETAILED_HEALTH_PATH: &str = "/admin/health/detailed";
 
-/// Where it is told to read its settings anew.
+/// Route that reloads the configuration.
 pub(crate) const RELOAD_PATH: &str = "/admin/reload";
 
-/// Where it is told to have its certificate renewed.
+/// Route that renews the ACME certificate.
 pub(crate) const RENEW_PATH: &str = "/admin/certificate/renew";
 
-/// Its answer if they cannot be used.
+/// Error code for a reload that was rejected because of invalid settings.
 pub(crate) const BAD_SETTINGS_CODE: &str = "bad_settings";

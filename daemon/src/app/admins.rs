@@ -1,12 +1,12 @@
-//! The people who may use the admin page: accounts with a password, sessions in memory, and locks
-//! against guessing.
+//! Accounts, sessions and login lockouts of the admin page.
 //!
-//! Accounts are replicated, as users and keys are. Sessions and locks are in this node's memory, so a restart
-//! ends all of them. A name that nobody has costs the same work, is locked in the same way and is answered in
-//! the same words as one that somebody has.
+//! Accounts are replicated like users and keys. Sessions and lockouts exist only in this node's
+//! memory and are lost on restart. To prevent user enumeration, an unknown name takes the same
+//! time, is locked out in the same way and gets the same error as an existing one.
 //!
-//! **Invariant:** no session outlives its account or the password it was opened with: a change ends
-//! them after it is stored, and a login looks again once its session is there.
+//! **Invariant:** no session outlives its account or the password it was opened with. A change
+//! revokes sessions after it is stored, and a login rechecks the account after creating its
+//! session.
 
 mod lockout;
 mod sessions;
@@ -26,34 +26,34 @@ use lockout::Lockouts;
 use sessions::Sessions;
 pub use sessions::{AdminSession, MAX_LIFETIME_MS, NewAdminSession};
 
-/// The admins; a cheap handle.
+/// Manages admin accounts and their sessions. Cheap to clone.
 #[derive(Clone)]
 pub struct Admins(Arc<Inner>);
 
 struct Inner {
     store: Store,
     passwords: PasswordPool,
-    /// The way to the other nodes; none where no node runs.
+    /// Relay for replication. `None` when the CLI opens the store without a node.
     relay: Option<Arc<Relay>>,
     sessions: Mutex<Sessions>,
     lockouts: Mutex<Lockouts>,
-    /// Makes read-then-write one step.
+    /// Makes read-modify-write sequences atomic.
     write_lock: tokio::sync::Mutex<()>,
 }
 
-/// Why somebody is not let in.
+/// Error from an admin login.
 #[derive(Debug, thiserror::Error)]
 pub enum LoginError {
-    /// Too many attempts failed; this one was not looked at.
+    /// There were too many failed attempts, so the password was not checked.
     #[error("too many failed attempts: {}", .0.retry_after)]
     Locked(Lockout),
-    /// The name or the password is wrong, or it could not be told.
+    /// The credentials are wrong or could not be checked.
     #[error(transparent)]
     Account(#[from] AccountError),
 }
 
 impl Admins {
-    /// The admins in `store`.
+    /// Creates a manager for the admin accounts in `store`.
     pub fn new(store: Store, passwords: PasswordPool, relay: Option<Arc<Relay>>) -> Self {
         Self(Arc::new(Inner {
             store,
@@ -89,7 +89,7 @@ impl Admins {
         Ok(UserView::from(admin))
     }
 
-    /// Gives an admin another password; says how many sessions ended with the old one.
+    /// Changes an admin's password and returns the number of sessions revoked.
     pub async fn set_password(&self, name: &str, password: &str) -> Result<usize, AccountError> {
         let password_hash = self.hash(password).await?;
         let _changes = self.0.write_lock.lock().await;
@@ -106,7 +106,7 @@ impl Admins {
         Ok(ended)
     }
 
-    /// Removes an admin; says how many sessions ended.
+    /// Removes an admin and returns the number of sessions revoked.
     pub async fn remove(&self, name: &str) -> Result<usize, AccountError> {
         let _changes = self.0.write_lock.lock().await;
         if !(is_valid_user_id(name) && self.0.store.delete_admin(name, now_ms()).await?) {
@@ -118,9 +118,10 @@ impl Admins {
         Ok(ended)
     }
 
-    /// Ends the sessions of an admin whose account has changed, here or on another node; returns their number.
+    /// Revokes the sessions of an admin whose account changed on any node, and returns their
+    /// number.
     pub(super) fn invalidate(&self, name: &str) -> usize {
-        // Whoever tried to guess the old password shall not keep its owner out.
+        // Failed guesses at the old password must not lock out the new one.
         lock(&self.0.lockouts).reset_name(name);
         lock(&self.0.sessions).end_all(name)
     }
@@ -131,14 +132,16 @@ impl Admins {
         }
     }
 
-    /// All admins, ordered by name.
+    /// Returns all admins, ordered by name.
     pub async fn list(&self) -> Result<Vec<UserView>, AccountError> {
         let admins = self.0.store.admins().await?;
         Ok(admins.into_iter().map(UserView::from).collect())
     }
 
-    /// Opens a session for who knows the password. The attempt counts as failed until it has
-    /// succeeded, so that attempts at the same time do not slip past the locks.
+    /// Verifies a password and opens a session.
+    ///
+    /// The attempt counts as failed until it succeeds, so concurrent attempts cannot bypass the
+    /// lockout.
     pub async fn login(
         &self,
         name: &str,
@@ -147,10 +150,10 @@ impl Admins {
         now_ms: u64,
     ) -> Result<NewAdminSession, LoginError> {
         if !STRONG_PASSWORD_BYTES.contains(&password.len()) {
-            // No admin's: it costs no work, and guesses nothing.
+            // No admin can have such a password, so neither hash it nor count it as a guess.
             return Err(AccountError::WrongCredentials.into());
         }
-        // One lock for all names that nobody can have.
+        // All invalid names share one lockout.
         let lockout_key = if is_valid_user_id(name) { name } else { "" };
         let attempt = lock(&self.0.lockouts).try_attempt(lockout_key, from, now_ms);
         attempt.map_err(LoginError::Locked)?;
@@ -158,7 +161,7 @@ impl Admins {
         match &result {
             Ok(_) => lock(&self.0.lockouts).record_success(lockout_key, from),
             Err(AccountError::WrongCredentials) => {}
-            // It was not looked at, so nothing was guessed.
+            // The password was not checked, so the attempt does not count.
             Err(_) => lock(&self.0.lockouts).refund_attempt(lockout_key, from),
         }
         Ok(result?)
@@ -183,22 +186,22 @@ impl Admins {
         Ok(opened)
     }
 
-    /// Whether an account of this name exists, for the log alone.
+    /// Returns whether an admin with this name exists. For logging only.
     pub async fn exists(&self, name: &str) -> bool {
         matches!(self.account(name).await, Ok(Some(_)))
     }
 
-    /// Whose session a token opens, if it has not ended.
+    /// Returns the session for `token`, unless it has expired.
     pub fn session(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
         lock(&self.0.sessions).find(token, now_ms)
     }
 
-    /// The admin is there: the session goes on, up to its absolute end.
+    /// Resets the session's idle timeout, up to its maximum lifetime.
     pub fn renew(&self, token: &str, now_ms: u64) -> Option<AdminSession> {
         lock(&self.0.sessions).renew(token, now_ms)
     }
 
-    /// Ends a session; says whose it was.
+    /// Ends a session and returns the name of its admin.
     pub fn logout(&self, token: &str) -> Option<Arc<str>> {
         lock(&self.0.sessions).end(token)
     }
@@ -210,7 +213,7 @@ impl Admins {
         Ok(self.0.passwords.hash(password).await?)
     }
 
-    /// An illegal name is that of nobody.
+    /// Looks up an admin. An invalid name is treated as not found.
     async fn account(&self, name: &str) -> Result<Option<User>, StoreError> {
         if is_valid_user_id(name) {
             self.0.store.admin(name).await

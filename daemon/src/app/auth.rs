@@ -1,8 +1,8 @@
-//! Who a socket belongs to: the check at Socket.IO CONNECT.
+//! Authenticates a socket at Socket.IO CONNECT.
 //!
-//! A client shows `auth {sessionID, userId}`, or the session cookie that an `express-session` login
-//! or `/auth/login` gave it. What it shows decides for good or not at all: `socket.io-client` stays
-//! away after a CONNECT_ERROR, so only a [`AuthRefusal::Final`] may become one.
+//! A client presents `auth {sessionID, userId}`, or the session cookie from an `express-session`
+//! login or from `/auth/login`. `socket.io-client` does not reconnect after a CONNECT_ERROR, so
+//! only a permanent [`AuthError::Rejected`] may be sent as one.
 
 use super::{
     accounts::{is_valid_session_id, is_valid_user_id},
@@ -19,82 +19,83 @@ use serde_json::value::RawValue;
 use std::sync::Arc;
 use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, Session, Store, json};
 
-/// What a client shows.
+/// Credentials presented by a client.
 #[derive(Clone, Default)]
 pub struct Credentials {
     /// `auth.sessionID`.
     pub session_id: Option<String>,
     /// `auth.userId`.
     pub user_id: Option<String>,
-    /// The `Cookie` header of the handshake, as sent.
+    /// Raw `Cookie` header of the handshake.
     pub cookie: Option<String>,
 }
 
-/// Whom a socket belongs to.
+/// The authenticated user and session of a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The session's id; empty where nobody is asked for one.
+    /// Session id. Empty if authentication is disabled.
     pub session: Arc<str>,
-    /// The user's id.
+    /// User id.
     pub user: Arc<str>,
-    /// When the session ends, in unix milliseconds; never where there is none.
+    /// Session expiry in Unix milliseconds, or `u64::MAX_HELLO_BYTES` without a session.
     pub expires_ms: u64,
 }
 
-/// Why a client is not let in. Nothing changed.
+/// Error from authenticating a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    /// What was shown is no good and will not become good: CONNECT_ERROR.
+    /// The credentials are permanently invalid. Sent as a CONNECT_ERROR.
     #[error("{message}")]
     Rejected {
-        /// What `data.code` says.
+        /// Sent to the client as `data.code`.
         code: RejectionCode,
-        /// What was wrong and what is allowed.
+        /// Explanation for the client.
         message: String,
     },
-    /// It could not be told: the transport closes, and the client comes again.
+    /// The session lookup failed. The transport is closed, so that the client reconnects.
     #[error("sessions cannot be checked: {0}")]
     Unavailable(SessionLookupError),
 }
 
-/// The codes of a final refusal.
+/// Reason for a permanent rejection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RejectionCode {
-    /// Session id or user id is not there, or not a string.
+    /// The session id or user id is missing or not a string.
     MissingCredentials,
-    /// There is no such session, or nobody here signed the cookie.
+    /// The session does not exist, or the cookie's signature is invalid.
     InvalidSession,
-    /// There was such a session.
+    /// The session has expired.
     ExpiredSession,
-    /// The session is another user's.
+    /// The session belongs to another user.
     UserMismatch,
 }
 
-/// Checks what clients show; a cheap handle.
+/// Verifies client credentials. Cheap to clone.
 #[derive(Clone)]
 pub struct Authenticator(Arc<Mode>);
 
 enum Mode {
-    /// Everyone is who they say.
+    /// No authentication: the claimed user id is trusted.
     Open,
-    /// A session is asked for.
+    /// A valid session is required.
     Sessions(SessionSources),
 }
 
-/// Where sessions are found.
+/// Stores in which sessions are looked up.
 struct SessionSources {
     store: Store,
     cookie_name: String,
     keyring: Reloadable<Keyring>,
-    /// Finds sessions of other nodes.
+    /// Looks up sessions on other nodes.
     relay: Option<Arc<Relay>>,
-    /// Finds sessions that an application keeps in MongoDB.
+    /// Looks up the application's sessions in MongoDB.
     mongo_sessions: Option<MongoSessionCache>,
 }
 
 impl Authenticator {
-    /// Lets in whoever has a session in `store`. `cookie` is the name of the session cookie.
-    /// With a relay, sessions that other nodes made count as well; with shared ones, those too.
+    /// Creates an authenticator that requires a session in `store`, on another node (if `relay` is
+    /// given) or in MongoDB (if `mongo_sessions` is given). `cookie` is the name of the session
+    /// cookie.
     pub fn with_sessions(
         store: Store,
         cookie: impl Into<String>,
@@ -111,12 +112,12 @@ impl Authenticator {
         })))
     }
 
-    /// Lets everyone in, as the user they say they are (`auth.mode = "none"`).
+    /// Creates an authenticator that trusts the claimed user id (`auth.mode = "none"`).
     pub fn allow_all() -> Self {
         Self(Arc::new(Mode::Open))
     }
 
-    /// Judges a CONNECT by its `auth` object, as raw JSON, and the handshake's `Cookie` header.
+    /// Authenticates a CONNECT from its raw JSON `auth` object and the handshake's `Cookie` header.
     pub async fn authenticate(
         &self,
         auth: Option<&str>,
@@ -130,7 +131,8 @@ impl Authenticator {
         }
     }
 
-    /// The same without waiting; `None` where the store has to be asked.
+    /// Fast path of `authenticate` that uses only cached sessions. Returns `None` if a lookup is
+    /// needed.
     pub fn try_authenticate(
         &self,
         auth: Option<&str>,
@@ -150,15 +152,15 @@ impl Authenticator {
                 let Some(session) = sources.store.cached_session(&id) else {
                     let session = sources.mongo_sessions.as_ref()?.get_cached(&id, now_ms)?;
                     if user.as_ref().is_some_and(|user| *user != session.user) {
-                        // It may have become another's.
+                        // The session may have been reassigned to another user.
                         return None;
                     }
                     return Some(validate_session(Some(session), user.as_deref(), now_ms));
                 };
-                // Another node may have given it another end.
+                // Another node may have extended the session.
                 let relay = sources.relay.as_ref();
                 let is_clustered = relay.is_some_and(|it| it.cluster().is_some());
-                // The store may have forgotten it.
+                // The store may have purged the session by now.
                 let is_gone = session
                     .expires_ms
                     .saturating_add(EXPIRED_SESSION_RETENTION_MS)
@@ -173,7 +175,7 @@ impl Authenticator {
         }
     }
 
-    /// Judges credentials. Also asked again of a connection that recovers.
+    /// Verifies parsed credentials. Also called when a connection recovers.
     pub async fn check(
         &self,
         credentials: &Credentials,
@@ -193,7 +195,7 @@ impl Authenticator {
                 {
                     Ok(Some(session)) => Ok(Some(session)),
                     found => match find_embedded_session(sources, &id).await {
-                        // Whether it is in MongoDB is not known.
+                        // If the MongoDB lookup failed, it is unknown whether the session exists.
                         Ok(None) => found.map_err(SessionLookupError::Mongo),
                         session => session,
                     },
@@ -218,7 +220,7 @@ impl SessionSources {
                     ..
                 })
             );
-        // A node out of reach may have generated the secret that signed it.
+        // An unreachable node may have generated the secret that signed the cookie.
         let is_isolated = || self.relay.as_ref().is_some_and(|it| !it.is_authoritative());
         if is_unsigned && keyring.is_generated() && is_isolated() {
             return Err(AuthError::Unavailable(SessionLookupError::Isolated));
@@ -227,7 +229,7 @@ impl SessionSources {
     }
 }
 
-/// An embedded session, of this node or another.
+/// Looks up a session in the embedded store of this node or another.
 async fn find_embedded_session(
     sources: &SessionSources,
     id: &str,
@@ -243,12 +245,12 @@ async fn find_embedded_session(
 }
 
 impl Credentials {
-    /// Takes the `auth` object of a CONNECT apart. `null` counts as not there.
+    /// Parses the `auth` object of a CONNECT. `null` values are treated as absent.
     pub fn parse(auth: Option<&str>, cookie: Option<String>) -> Result<Self, AuthError> {
         let no_object = || invalid_auth_payload("auth must be an object with");
         let [session_id, user_id] = match auth {
             None => [None; 2],
-            // Clients put others in as well.
+            // Clients may add other fields, which are ignored.
             Some(auth) if auth.trim_ascii_start().starts_with('{') => {
                 json::members(auth, ["sessionID", "userId"]).map_err(|_| no_object())?
             }
@@ -261,7 +263,8 @@ impl Credentials {
         })
     }
 
-    /// The id of the session that is shown, which may not exist.
+    /// Returns the session id from `auth` or from the cookie. Does not check that the session
+    /// exists.
     fn presented_session_id(&self, cookie: &str, keyring: &Keyring) -> Result<String, AuthError> {
         let id = match &self.session_id {
             Some(_) if self.user_id.is_none() => return Err(missing_credentials("userId is")),
@@ -273,7 +276,7 @@ impl Credentials {
             .ok_or_else(unknown_session)
     }
 
-    /// The session id of the first cookie of this name that is signed.
+    /// Returns the session id from the first cookie called `name` that has a valid signature.
     fn session_id_from_cookie(&self, name: &str, keyring: &Keyring) -> Result<String, AuthError> {
         let mut values = cookies::values(self.cookie.as_deref().unwrap_or_default(), name);
         let first = values.next().ok_or_else(|| match self.user_id {
@@ -352,7 +355,7 @@ fn unknown_session() -> AuthError {
 }
 
 impl RejectionCode {
-    /// The code as clients see it.
+    /// Returns the code as sent to clients.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::MissingCredentials => "missing_credentials",

@@ -1,20 +1,20 @@
-//! The default handler: what clients may subscribe to is what the configuration lists.
+//! The default handler, which lets clients subscribe to the configured channels.
 //!
-//! `subscribe:<channel>` joins the channel's rooms, `unsubscribe:<channel>` leaves them. A room's
-//! template names the session's user as `{user}`; any other variable `{x}` is a parameter that the
-//! client gives as `x`, or as a list `xs`.
+//! `subscribe:<channel>` joins the channel's rooms and `unsubscribe:<channel>` leaves them. In a room
+//! template, `{user}` is the session's user. Any other variable `{x}` is a parameter that the client
+//! supplies as `x`, or as a list `xs`.
 //!
-//! | module | what it does |
+//! | module | contents |
 //! |---|---|
-//! | `params` | PURE: from an event's argument to the rooms that it names |
-//! | `subscribe` | joins and leaves them |
-//! | `ledger` | which subscriptions were counted |
-//! | `snapshot` | what a subscription is answered with, from MongoDB |
-//! | `stored` | subscribes to what MongoDB has of a user's own list |
-//! | `linked` | namespaces whose clients belong to linked backends |
-//! | `hooked` | what an application decides by its hooks |
-//! | `pending` | subscriptions that a hook is being asked about |
-//! | `answer` | PURE: what clients are answered with |
+//! | `params` | PURE: maps an event's argument to rooms |
+//! | `subscribe` | joins and leaves rooms |
+//! | `counted` | subscriptions counted against the per-user limit |
+//! | `snapshot` | reads a subscription's initial data from MongoDB |
+//! | `stored` | subscribes to a user's list stored in MongoDB |
+//! | `linked` | namespaces handled by linked servers |
+//! | `hook_calls` | forwards events and authorization to hooks |
+//! | `pending` | subscriptions awaiting a hook's authorization |
+//! | `reply` | PURE: replies to clients |
 
 mod counted;
 mod hook_calls;
@@ -58,13 +58,13 @@ use crate::{
     reloadable::Reloadable,
 };
 
-/// The default handler; a cheap handle.
+/// The default `Handler`, driven by the configured channels. Cheap to clone.
 #[derive(Clone)]
 pub struct Channels {
-    /// A reload may change them, but not what an existing room promises.
+    /// Replaced on reload, which never changes the guarantees of an existing room.
     channels: Reloadable<BTreeMap<String, Channel>>,
     namespaces: Arc<BTreeSet<String>>,
-    /// Whether recoverable rooms are recovered.
+    /// Whether recoverable rooms keep a history.
     recovery_enabled: bool,
     authenticator: Authenticator,
     limits: Limits,
@@ -73,13 +73,13 @@ pub struct Channels {
     linked: LinkedNamespaces,
     hooks: Hooks,
     pending: PendingSubscriptions,
-    /// Requests that were answered later.
+    /// Source of ids for subscriptions that wait for a snapshot.
     next_claim_id: Arc<AtomicU64>,
 }
 
 impl Channels {
-    /// A handler for these channels. `recovery` says whether recoverable rooms are recovered;
-    /// `snapshots` is where those come from.
+    /// Creates a handler for `channels`. `recovery` enables the history of recoverable rooms, and
+    /// `snapshots` reads initial data from MongoDB.
     pub fn new(
         namespaces: impl IntoIterator<Item = String>,
         channels: Reloadable<BTreeMap<String, Channel>>,
@@ -103,22 +103,23 @@ impl Channels {
         }
     }
 
-    /// The same, with namespaces whose clients belong to linked backends.
+    /// Sets the namespaces that linked servers handle.
     pub fn with_linked(self, linked: LinkedNamespaces) -> Self {
         Self { linked, ..self }
     }
 
-    /// The same, with an application's hooks.
+    /// Sets the application's hooks.
     pub fn with_hooks(self, hooks: Hooks) -> Self {
         Self { hooks, ..self }
     }
 
-    /// Whether a channel is offered in a namespace. The built-in ones go when a backend gets theirs.
+    /// Returns whether `channel` is available in `namespace`. The built-in channels are withdrawn
+    /// when a linked server takes over their namespace.
     fn is_offered_in(&self, channel: &Channel, namespace: &str) -> bool {
         channel.namespace == namespace && !self.linked.is_implicitly_linked(namespace)
     }
 
-    /// Whether a room is one that a channel leads to, and so counts as a subscription.
+    /// Returns whether `room` belongs to a channel, and so counts against the subscription limit.
     fn is_subscription(&self, namespace: &str, room: &str) -> bool {
         self.channels
             .load()
@@ -127,7 +128,7 @@ impl Channels {
             .any(|channel| channel.rooms.iter().any(|template| template.matches(room)))
     }
 
-    /// Counts an event of a user; refused events are told, and abuse ends the socket.
+    /// Counts an event against its user's rate limit. Disconnects the socket on sustained abuse.
     fn check_rate_limit(&self, context: &mut SocketContext<'_>) -> Result<(), EventError> {
         let user = context.socket.user.map_or(ANONYMOUS, |user| user);
         let Err(refused) = self.limits.check_event(user, now_ms()) else {
@@ -229,7 +230,7 @@ impl Handler for Channels {
 
     fn connected(&self, context: &mut SocketContext<'_>) {
         self.hooks.on_connect(&context.socket);
-        // A recovered socket is in rooms that were counted on its earlier connection.
+        // A recovered socket is already in rooms, which must be counted again for this connection.
         let Some(user) = context.socket.user else {
             return;
         };
@@ -238,7 +239,7 @@ impl Handler for Channels {
                 && self.counted.add(context.socket.id, room)
                 && self.limits.subscribe(user, room, now_ms()).is_err()
             {
-                // The limit was lowered: the room stays, uncounted.
+                // The limit was lowered: stay in the room without counting it.
                 self.counted.remove(context.socket.id, room);
             }
         }
@@ -304,16 +305,16 @@ impl Handler for Channels {
     }
 }
 
-/// The room of all sockets of a user.
+/// Returns the room that all of a user's sockets join.
 pub fn user_room(user: &str) -> Arc<str> {
     format!("user:{user}").into()
 }
 
-/// Whom a client is let in as, and into which rooms.
+/// Builds the admission for an authenticated client.
 fn admission(login: Identity) -> Admission {
     let has_session = !login.session.is_empty();
     let user: Arc<str> = match &*login.user {
-        // Strangers must not share limits.
+        // Give each anonymous client its own id, so that they do not share limits.
         ANONYMOUS if !has_session => anonymous_user(),
         _ => login.user,
     };
@@ -325,7 +326,7 @@ fn admission(login: Identity) -> Admission {
     }
 }
 
-/// A refusal at CONNECT as the protocol reports it. The log hears why: a page often shows nothing.
+/// Converts an authentication error for the protocol. Also logs it, since pages often hide it.
 fn connect_error(error: AuthError, client: &Handshake) -> ConnectError {
     match error {
         AuthError::Rejected { code, message } => {

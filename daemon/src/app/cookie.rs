@@ -1,8 +1,8 @@
-//! The session cookie as `express-session` signs it, so that an application's own login counts here
-//! and the other way round. Pure.
+//! PURE: signs and verifies session cookies in the format of `express-session`, so that the
+//! application and the gateway accept each other's logins.
 //!
-//! `s:` + session id + `.` + base64(HMAC-SHA256(secret, id)) without padding, all of it
-//! percent-encoded as JavaScript's `encodeURIComponent` does.
+//! The value is `s:` + session id + `.` + unpadded base64(HMAC-SHA256(secret, id)), percent-encoded
+//! like JavaScript's `encodeURIComponent`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -13,7 +13,7 @@ use std::fmt::{self, Debug, Formatter};
 use subtle::{Choice, ConstantTimeEq};
 
 const SIGNED_PREFIX: &str = "s:";
-/// What `encodeURIComponent` escapes (ECMA-262, 19.2.6.4).
+/// Characters that `encodeURIComponent` escapes (ECMA-262, 19.2.6.4).
 const URI_COMPONENT_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -25,18 +25,17 @@ const URI_COMPONENT_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'(')
     .remove(b')');
 
-/// The secrets that sign session cookies. The first one signs; every one verifies, so that a secret
-/// can be replaced while cookies signed with the old one are still about.
+/// Secrets for session cookies. The first one signs and all of them verify, which allows rotation.
 #[derive(Clone)]
 pub struct Keyring {
     signer: Hmac<Sha256>,
     verifiers: Vec<Hmac<Sha256>>,
-    /// Whether nodes generated the secrets, so that another node may have more.
+    /// Whether the secrets were generated, in which case another node may have additional ones.
     is_generated: bool,
 }
 
 impl Keyring {
-    /// A ring of the secrets given; nothing without any.
+    /// Creates a keyring from configured secrets. Returns `None` if there are none.
     pub fn new(secrets: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Self> {
         let mut keys = secrets.into_iter().map(|secret| {
             Hmac::new_from_slice(secret.as_ref()).expect("HMAC takes a key of any length")
@@ -48,7 +47,7 @@ impl Keyring {
         })
     }
 
-    /// Returns a ring of secrets that nodes have generated, or `None` if there are none.
+    /// Creates a keyring from generated secrets. Returns `None` if there are none.
     pub fn generated(secrets: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Option<Self> {
         Self::new(secrets).map(|ring| Self {
             is_generated: true,
@@ -56,19 +55,20 @@ impl Keyring {
         })
     }
 
-    /// Whether the secrets were generated rather than configured.
+    /// Returns whether the secrets were generated rather than configured.
     pub fn is_generated(&self) -> bool {
         self.is_generated
     }
 
-    /// The cookie's value for a session id.
+    /// Returns the signed cookie value for a session id.
     pub fn sign(&self, id: &str) -> String {
         let signed = format!("{SIGNED_PREFIX}{id}.{}", signature(&self.signer, id));
         utf8_percent_encode(&signed, URI_COMPONENT_ESCAPE_SET).to_string()
     }
 
-    /// The session id in a cookie's value, if one of the secrets signed it. Takes the same time
-    /// whichever secret did, and wherever a wrong signature differs.
+    /// Returns the session id in a cookie value if any secret signed it.
+    ///
+    /// Timing reveals neither which secret matched nor where a wrong signature differs.
     pub fn verify(&self, value: &str) -> Option<String> {
         let decoded = percent_decode_str(value).decode_utf8().ok()?;
         let (id, given) = decoded.strip_prefix(SIGNED_PREFIX)?.rsplit_once('.')?;
@@ -99,8 +99,8 @@ mod tests {
     use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
     use proptest::sample::Index;
 
-    /// Made with Node's own crypto: `'s:' + id + '.' + createHmac('sha256', secret).update(id)
-    /// .digest('base64')` without padding, through `encodeURIComponent`.
+    /// Generated with Node's crypto module: `'s:' + id + '.' + createHmac('sha256',
+    /// secret).update(id).digest('base64')`, without padding, passed through `encodeURIComponent`.
     const NODE_TEST_VECTORS: [(&str, &str, &str); 3] = [
         (
             "keyboard cat",
@@ -192,7 +192,7 @@ mod tests {
             let good = ring.sign(&id);
             let mut value = good.clone().into_bytes();
             value[at.index(good.len())] ^= by;
-            // `%3a` is `%3A` in another spelling.
+            // `%3a` and `%3A` decode to the same byte.
             let decoded = |bytes: &[u8]| percent_decode(bytes).collect::<Vec<u8>>();
             let same = decoded(&value) == decoded(good.as_bytes());
             let verified = String::from_utf8(value).ok().and_then(|value| ring.verify(&value));

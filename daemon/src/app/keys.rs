@@ -1,9 +1,8 @@
-//! API keys: `tk_<id>_<secret>`, of which only the argon2id hash is kept.
+//! API keys of the form `tk_<id>_<secret>`. Only the argon2id hash of the secret is stored.
 //!
-//! The first use of a key pays for the hash; from then on the SHA-256 of the secret is remembered
-//! and compared in constant time, so a wrong secret for a key in use costs next to nothing. For a
-//! key not yet used, one check runs at a time and only a few wrong ones are made in a
-//! minute.
+//! The first successful use of a key pays for the argon2id check. After that, the secret's SHA-256
+//! is cached and compared in constant time, so a wrong secret for a key in use is cheap to reject.
+//! For uncached keys, one check runs at a time and failed checks are rate-limited.
 
 mod machine;
 mod scopes;
@@ -30,68 +29,68 @@ use subtle::ConstantTimeEq;
 use tidings_storage::{AccountTable, ApiKey, Store};
 
 const KEY_PREFIX: &str = "tk_";
-/// 59 random bits: keys do not meet by chance.
+/// 59 random bits, enough to rule out collisions.
 const ID_LEN: usize = 10;
 /// 190 random bits.
 const SECRET_LEN: usize = 32;
-/// How many wrong secrets are hashed for one key in a minute.
+/// Maximum number of argon2id checks per key and minute.
 const MAX_HASH_CHECKS_PER_MINUTE: u32 = 10;
-/// The id of the key that the configuration brings.
+/// Key id reported for `auth.api_key`.
 const CONFIGURED_KEY_ID: &str = "configured";
 
-/// The API keys; a cheap handle.
+/// Creates, verifies and revokes API keys. Cheap to clone.
 #[derive(Clone)]
 pub struct ApiKeys(Arc<Inner>);
 
 struct Inner {
     store: Store,
     passwords: PasswordPool,
-    /// The way to the other nodes; none where no node runs.
+    /// Relay for replication. `None` when the CLI opens the store without a node.
     relay: Option<Arc<Relay>>,
-    /// The configured key, if there is one.
+    /// Fingerprint of `auth.api_key`, if that is set.
     configured: Reloadable<Option<Fingerprint>>,
-    /// The one that is in a file.
+    /// Key that is written to the data directory for local linked servers.
     machine_key: OnceLock<machine::MachineKey>,
     cache: Mutex<KeyCache>,
-    /// Held while a secret is hashed: those who come with the same key meanwhile find it
-    /// remembered.
+    /// Held while a secret is hashed, so that concurrent requests with the same key then hit the
+    /// cache.
     hash_lock: tokio::sync::Mutex<()>,
 }
 
-/// What is remembered of stored keys, and so no larger than their number.
+/// Verification cache. Has entries only for stored keys, so its size is bounded by their number.
 #[derive(Default)]
 struct KeyCache {
-    /// Keys that have been used.
+    /// Successfully verified keys, by id.
     verified: HashMap<String, (Fingerprint, Caller)>,
-    /// Checks of keys that have not.
+    /// Recent argon2id checks of keys that are not verified yet, by id.
     attempts: HashMap<String, SlidingWindow>,
 }
 
-/// The SHA-256 of a secret with so many random bits that nobody can go back from it.
+/// SHA-256 of a secret, which has too much entropy to be brute-forced.
 type Fingerprint = [u8; 32];
 
-/// Who makes a request.
+/// The authenticated caller of an API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The key's id: for logs, where the key itself must not be.
+    /// Id of the key. Unlike the key itself, it is safe to log.
     pub key: Arc<str>,
-    /// What the key may do.
+    /// Scopes of the key.
     pub scopes: Scopes,
 }
 
-/// Why a request is not let in.
+/// Error from authenticating or authorizing an API request.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// There is no such key.
+    /// The key is missing, wrong or revoked.
     #[error("the API key is missing, wrong or revoked")]
     Unauthorized,
-    /// The key may do other things, but not this.
+    /// The key lacks the required scope.
     #[error("the API key lacks the scope `{0}`")]
     Forbidden(Scope),
-    /// Too many wrong keys were tried.
+    /// Too many wrong secrets were tried.
     #[error("too many wrong API keys: {0}")]
     RateLimited(RetryAfter),
-    /// It cannot be told now.
+    /// The key cannot be checked at the moment.
     #[error("the API key cannot be checked: {0}")]
     Unavailable(AccountError),
 }
@@ -99,26 +98,26 @@ pub enum KeyError {
 /// A stored key, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct KeyView {
-    /// What to revoke it by.
+    /// Id by which the key is revoked.
     pub id: String,
-    /// What it is for, in the words of who made it.
+    /// Label that describes the key's purpose.
     pub name: String,
-    /// What it may do.
+    /// Scopes of the key.
     pub scopes: Scopes,
-    /// When it was made, as RFC 3339.
+    /// Creation time in RFC 3339 format.
     pub created: String,
 }
 
-/// A new key: the only time that it can be seen.
+/// A newly created key. Its secret cannot be retrieved later.
 pub struct NewKey {
-    /// What the caller sends: `tk_<id>_<secret>`.
+    /// The bearer token: `tk_<id>_<secret>`.
     pub token: String,
-    /// The rest of it.
+    /// Metadata of the key.
     pub view: KeyView,
 }
 
 impl ApiKeys {
-    /// The keys in `store`, and one that the configuration brings, which has all scopes.
+    /// Creates a manager for the keys in `store`. The `configured` key, if any, has all scopes.
     pub fn new(
         store: Store,
         passwords: PasswordPool,
@@ -136,7 +135,7 @@ impl ApiKeys {
         }))
     }
 
-    /// Whose key this is.
+    /// Verifies a bearer token and returns its caller.
     pub async fn verify(&self, token: &str, now_ms: u64) -> Result<Caller, KeyError> {
         if self.is_configured(token) {
             return Ok(Caller {
@@ -158,7 +157,7 @@ impl ApiKeys {
         }
     }
 
-    /// Replaces the key that the configuration brings: the one before lets nobody in any more.
+    /// Replaces the configured key, invalidating the previous one.
     pub fn replace_configured(&self, token: Option<&str>) {
         self.0.configured.replace(token.map(fingerprint));
     }
@@ -169,7 +168,7 @@ impl ApiKeys {
         configured.as_ref().as_ref().is_some_and(matches)
     }
 
-    /// Makes a key.
+    /// Creates, stores and replicates a key.
     pub async fn create(
         &self,
         name: &str,
@@ -198,13 +197,13 @@ impl ApiKeys {
         Ok(NewKey { token, view })
     }
 
-    /// The stored keys, ordered by id.
+    /// Returns the stored keys, ordered by id.
     pub async fn list(&self) -> Result<Vec<KeyView>, AccountError> {
         let keys = self.0.store.keys().await?;
         Ok(keys.iter().map(KeyView::from).collect())
     }
 
-    /// Ends a key: once this returns, it lets nobody in.
+    /// Revokes a key. It is rejected from the moment this returns.
     pub async fn revoke(&self, id: &str) -> Result<(), AccountError> {
         let deleted = is_key_id(id) && self.0.store.delete_key(id, now_ms()).await?;
         self.invalidate(id);
@@ -221,7 +220,7 @@ impl ApiKeys {
         }
     }
 
-    /// What is known without hashing; nothing of a key that has not been used.
+    /// Fast path: checks a secret against the cache. Returns `None` if the key is not cached.
     fn verify_cached(&self, id: &str, secret: &str) -> Option<Result<Caller, KeyError>> {
         let cache = lock(&self.0.cache);
         let (expected, caller) = cache.verified.get(id)?;
@@ -245,7 +244,7 @@ impl ApiKeys {
             scopes: Scopes::from_names(&key.scopes),
         };
         self.cache_verified(id, secret, caller.clone());
-        // Revoked meanwhile, it may have been forgotten before it was remembered.
+        // Recheck: a concurrent revocation may have invalidated the cache just before this insert.
         self.stored_key(id)
             .await
             .inspect_err(|_| self.invalidate(id))?;
@@ -281,7 +280,7 @@ impl ApiKeys {
             .insert(id.to_owned(), (fingerprint(secret), caller));
     }
 
-    /// Drops what is cached of a key.
+    /// Removes a key from the cache.
     pub(super) fn invalidate(&self, id: &str) {
         let mut cache = lock(&self.0.cache);
         cache.attempts.remove(id);
@@ -290,7 +289,7 @@ impl ApiKeys {
 }
 
 impl Caller {
-    /// Lets the caller on only with a scope.
+    /// Fails unless the caller has `scope`.
     pub fn require(&self, scope: Scope) -> Result<(), KeyError> {
         if self.scopes.contains(scope) {
             Ok(())
@@ -301,7 +300,7 @@ impl Caller {
 }
 
 impl KeyError {
-    /// The code for an answer over HTTP.
+    /// Returns the error code for an HTTP response.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Unauthorized => "unauthorized",
@@ -311,7 +310,7 @@ impl KeyError {
         }
     }
 
-    /// The HTTP status that goes with the code.
+    /// Returns the HTTP status for this error.
     pub fn status(&self) -> u16 {
         match self {
             Self::Unauthorized => 401,
@@ -342,7 +341,7 @@ fn is_key_id(id: &str) -> bool {
     id.len() == ID_LEN && id.bytes().all(|b| b.is_ascii_alphanumeric())
 }
 
-/// What is answered to who names no scope, or one that does not exist.
+/// Returns the error for an empty or unknown list of scopes.
 pub(super) fn invalid_scopes<T>() -> Result<T, AccountError> {
     invalid(
         "the scopes of a key",

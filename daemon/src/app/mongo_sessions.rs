@@ -1,16 +1,16 @@
-//! Logins that an application keeps in MongoDB, as `express-session` with `connect-mongo` stores
-//! them.
+//! Cache of the sessions that an application stores in MongoDB with `express-session` and
+//! `connect-mongo`.
 //!
-//! | module | what it does |
+//! | module | contents |
 //! |---|---|
-//! | `flights` | one read for all who ask for the same session at the same time |
-//! | `again` | PURE: sessions that changed and are to be read again |
-//! | `figures` | what was asked and what ended, counted |
-//! | `watch` | notices sessions that end: by change stream, else by looking again and again |
+//! | `singleflight` | deduplicates concurrent reads of a session |
+//! | `refresh_queue` | PURE: changed sessions that must be read again |
+//! | `metrics` | counters and the current watch mode |
+//! | `watch` | detects ended sessions by change stream or by polling |
 //!
-//! What was read is kept in the store and, of those asked for lately, in memory. It lets its user in
-//! for [`Ages::cache`] while changes are told, else for [`Ages::recheck`]; beyond that it is read
-//! again. If MongoDB cannot be read then, what is known goes on until the session's own end.
+//! Sessions are cached in the store, and recently used ones also in memory. An entry is fresh for
+//! [`CacheTtls::cache`] while a change stream is open, and for [`CacheTtls::recheck`] otherwise. If a
+//! stale entry cannot be refreshed, it is used until the session itself expires.
 
 mod metrics;
 mod refresh_queue;
@@ -39,16 +39,16 @@ pub use metrics::WatchMode;
 use refresh_queue::RefreshQueue;
 use singleflight::{SessionReadError, SingleFlight};
 
-/// How long what was read is good.
+/// Times for which a cached session is fresh.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheTtls {
-    /// While MongoDB tells of changes.
+    /// TTL while a change stream is open.
     pub cache: Duration,
-    /// While it does not; also how often sessions of connected clients are looked at then.
+    /// TTL without a change stream. Also the polling interval for connected clients' sessions.
     pub recheck: Duration,
 }
 
-/// An application's logins; a cheap handle.
+/// Read-through cache of the application's MongoDB sessions. Cheap to clone.
 #[derive(Clone)]
 pub struct MongoSessionCache(Arc<Inner>);
 
@@ -58,15 +58,16 @@ struct Inner {
     ttls: CacheTtls,
     reads: SingleFlight,
     metrics: Metrics,
-    /// Since when changes are told, unix milliseconds; 0 while they are not.
+    /// Time since which the change stream has been open, in Unix milliseconds; 0 if it is not.
     streaming_since_ms: AtomicU64,
     watch_mode: Mutex<WatchMode>,
-    /// Sessions that ended a short while ago, which shards let nobody in with.
+    /// Recently ended sessions, which the shards refuse to admit.
     recently_ended: Mutex<HashMap<String, Instant>>,
     refresh_queue: RefreshQueue,
-    /// What ended or changed, on its way to the shards; the other end is taken by the watcher. It
-    /// has no bound, as reads must never wait for who makes them: of changes, those that have room
-    /// are in it, and what reads find is no more than there are sessions here that changed.
+    /// Channel of updates for the shards. The watcher takes the receiver.
+    ///
+    /// It is unbounded because reads must never block on their consumer. Stream changes are limited
+    /// by `change_permits`, and updates from reads by the number of cached sessions.
     updates: (
         mpsc::UnboundedSender<SessionUpdate>,
         Mutex<Option<mpsc::UnboundedReceiver<SessionUpdate>>>,
@@ -74,26 +75,26 @@ struct Inner {
     change_permits: Arc<Semaphore>,
 }
 
-/// What is on its way to the shards.
+/// A session change to be applied to the shards.
 enum SessionUpdate {
-    /// The change stream told it. Its room is free once it is carried out.
+    /// A change from the change stream. The permit is released once the change is applied.
     Change(SessionChange, OwnedSemaphorePermit),
-    /// A read found that this session has ended for whoever had it. It may be this user's now.
+    /// A read found that the session ended for its previous user. Holds the new user, if any.
     Ended(String, Option<String>),
-    /// A session that ended is a login again, until this time.
+    /// An ended session is valid again, with this expiry.
     Restored(String, u64),
-    /// A session that changed is the same user's login, until this time.
+    /// The session still belongs to the same user and has this expiry.
     ExpiryChanged(String, u64),
 }
 
-/// How long a session that ended is remembered: longer than shards do.
+/// Time for which an ended session is remembered. Must exceed the shards' own memory of it.
 const ENDED_SESSION_TTL: Duration = Duration::from_secs(120);
 
-/// Changes that wait to be carried out; when they are this many, no more are taken from the stream.
+/// Maximum number of unapplied changes. At this limit, reading the stream pauses (backpressure).
 const MAX_PENDING_CHANGES: usize = 1024;
 
 impl MongoSessionCache {
-    /// The logins in a collection; what is read of them is kept in `store`.
+    /// Creates a cache of `sessions` that persists its entries in `store`.
     pub fn new(sessions: MongoSessions, store: Store, ttls: CacheTtls) -> Self {
         let (tx, rx) = mpsc::unbounded_channel();
         Self(Arc::new(Inner {
@@ -111,7 +112,7 @@ impl MongoSessionCache {
         }))
     }
 
-    /// The login of a session if that is known without waiting. `None` says nothing.
+    /// Returns the session if a fresh copy is in memory. `None` does not mean that it is invalid.
     pub fn get_cached(&self, sid: &str, now_ms: u64) -> Option<Session> {
         let inner = &*self.0;
         let row = inner.store.cached_mongo_session(&inner.document_id(sid))?;
@@ -120,9 +121,10 @@ impl MongoSessionCache {
         Some(row)
     }
 
-    /// The login of a session; nothing if there is none, or if nobody has logged in under it. It is
-    /// read anew if it was known as another's than `user`'s: an application may have put another user
-    /// into it.
+    /// Returns the session, or `None` if it does not exist or has no logged-in user.
+    ///
+    /// A cached copy that belongs to someone other than `user` is read again, because the
+    /// application may have reassigned the session.
     pub async fn session(&self, sid: &str, user: Option<&str>) -> Result<Option<Session>, String> {
         let inner = &self.0;
         let document = inner.document_id(sid);
@@ -152,18 +154,18 @@ impl MongoSessionCache {
         }
     }
 
-    /// What was asked and what ended.
+    /// Returns the cache's counters.
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.0.metrics
     }
 
-    /// How ends of sessions are noticed just now.
+    /// Returns how ended sessions are currently detected.
     pub fn watch_mode(&self) -> WatchMode {
         lock(&self.0.watch_mode).clone()
     }
 
-    /// Reads a session, once for all who ask meanwhile, and keeps what was read. Unless it is to be
-    /// read `anew`, what another one has just read is enough.
+    /// Reads and caches a session, sharing the read among concurrent callers. Unless
+    /// `force_refresh` is set, a fresh cached copy is returned instead.
     async fn read(
         &self,
         document: &str,
@@ -193,17 +195,17 @@ impl Inner {
         self.sessions.format().document_id.id_for(sid)
     }
 
-    /// What is known of a session, however old.
+    /// Returns the cached session, however stale.
     async fn lookup_cached(&self, document: &str, sid: &str) -> Option<CachedMongoSession> {
         let row = match self.store.cached_mongo_session(document) {
             Some(row) => Some(row),
-            // A store that fails is no reason not to ask MongoDB.
+            // If the store fails, treat it as a miss and ask MongoDB.
             None => self.store.mongo_session(document).await.ok().flatten(),
         };
         row.filter(|row| row.id == sid)
     }
 
-    /// What was read, as a login, if it is new enough to let somebody in.
+    /// Converts a cached row into a session if it is fresh enough to admit a client.
     fn to_session_if_fresh(
         &self,
         row: CachedMongoSession,
@@ -231,7 +233,7 @@ impl Inner {
         document: &str,
         sid: &str,
     ) -> Result<Option<CachedMongoSession>, SessionReadError> {
-        // Before the read: what it says may be as old as that.
+        // Taken before the read, since the result may reflect any moment from now on.
         let read_ms = now_ms();
         self.metrics.reads.fetch_add(1, Relaxed);
         let found = self.sessions.read_session(document).await;
@@ -251,7 +253,8 @@ impl Inner {
             .await
             .map(|before| before.user);
         if before.is_some() && before.as_deref() != row.as_ref().map(|row| &*row.user) {
-            // Others may have been let in by what was known: also by a read that was overtaken.
+            // Clients may have been admitted with the old copy, including one from an invalidated
+            // read.
             let user = row.as_ref().map(|row| row.user.clone());
             self.send_update(SessionUpdate::Ended(sid.to_owned(), user));
         }
@@ -271,11 +274,11 @@ impl Inner {
     }
 
     fn send_update(&self, update: SessionUpdate) {
-        // Without a watcher there is nobody to be told.
+        // Fails only if there is no watcher.
         let _ = self.updates.0.send(update);
     }
 
-    /// Remembers that sessions ended, unless somebody has them.
+    /// Remembers the sessions that ended without passing to another user.
     fn record_ended(&self, sids: &EndedSessionOwners) {
         let now = Instant::now();
         let mut recently_ended = lock(&self.recently_ended);
@@ -285,7 +288,7 @@ impl Inner {
     }
 }
 
-/// What a session's document says, if somebody has logged in under it.
+/// Converts a session document into a cache row. Returns `None` if it has no valid user.
 fn to_row(
     found: StoredSession,
     document: &str,

@@ -1,7 +1,7 @@
-//! Users, sessions, API keys and admins, from the command line.
+//! CLI commands for users, sessions, API keys and admins.
 //!
-//! A running daemon is asked over its admin socket, as it alone may have the store open. When none
-//! runs, the store is opened here. Either way the same [`AdminCall`] is performed.
+//! A running daemon has exclusive access to the store, so it is called over its admin socket.
+//! Otherwise the store is opened directly. Both paths perform the same [`AdminCall`].
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -30,28 +30,28 @@ pub(super) use client::ClientError;
 use direct::DirectStore;
 pub(super) use direct::{DirectError, check_data_dir};
 
-/// Why users, sessions and keys are as they were.
+/// Error from a call to the daemon or the store.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
-    /// The daemon could not be asked, or refused.
+    /// The daemon was unreachable or rejected the request.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// No daemon runs, and its store could not be opened, or what was asked is not possible.
+    /// No daemon is running, and opening the store or performing the call failed.
     #[error(transparent)]
     Direct(#[from] DirectError),
-    /// The backup could not be written.
+    /// Writing the backup failed.
     #[error("cannot write the backup: {0}")]
     Write(#[source] std::io::Error),
-    /// The settings are wrong, and needed: no daemon runs, or only they say which one is meant.
+    /// The settings are invalid, and are needed to open the store or to locate the node.
     #[error("{0}")]
     Settings(String),
-    /// The work needs a runtime of its own, which could not be had.
+    /// Starting the async runtime failed.
     #[error("cannot start: {0}")]
     Runtime(#[source] std::io::Error),
 }
 
 impl AdminError {
-    /// Whether neither the daemon nor the store could be reached.
+    /// Returns whether the daemon or the store was unreachable.
     pub(super) fn is_unavailable(&self) -> bool {
         match self {
             Self::Client(error) => !matches!(error, ClientError::Rejected { .. }),
@@ -62,7 +62,7 @@ impl AdminError {
     }
 }
 
-/// Performs a `tidings user` or `tidings admin` command, and answers what to print.
+/// Runs a `tidings user` or `tidings admin` command and returns its output.
 pub(super) fn run_account_command(
     kind: AccountKind,
     command: args::AccountCommand,
@@ -117,7 +117,7 @@ pub(super) fn run_account_command(
     }
 }
 
-/// Performs a `tidings session` command, and answers what to print.
+/// Runs a `tidings session` command and returns its output.
 pub(super) fn run_session_command(command: Session) -> Result<String, CliError> {
     match command {
         Session::Create { user, ttl, target } => {
@@ -150,7 +150,7 @@ pub(super) fn run_session_command(command: Session) -> Result<String, CliError> 
     }
 }
 
-/// Performs a `tidings key` command, and answers what to print.
+/// Runs a `tidings key` command and returns its output.
 pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
     match command {
         Key::Create {
@@ -183,7 +183,7 @@ pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
     }
 }
 
-/// Asks the running daemon at a path; `text` puts the answer into words for people.
+/// Sends a request to the running daemon and formats the response as JSON or with `format_text`.
 pub(super) fn query_running_node(
     target: &Target,
     method: &'static str,
@@ -208,15 +208,15 @@ fn request_running_node(
         Ok::<_, AdminError>(client.request_path(method, path).await?)
     });
     if let Err(AdminError::Client(ClientError::NotRunning(_))) = result {
-        // Perhaps it is another that was meant.
+        // Invalid settings may have pointed to the wrong node, so report them first.
         node.settings()?;
     }
     result
 }
 
-/// What the node that keeps its socket there says of itself; none if none runs.
+/// Fetches the detailed health report from an admin socket. Returns `None` if no node is running.
 pub(super) async fn fetch_detailed_health(socket: &Path) -> Result<Option<Value>, ClientError> {
-    /// It has all at hand.
+    /// Short, because the report is built from memory.
     const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
     let result = async {
         let mut client = Client::connect(socket).await?;
@@ -233,7 +233,7 @@ pub(super) async fn fetch_detailed_health(socket: &Path) -> Result<Option<Value>
     }
 }
 
-/// Takes a backup into a file: of the running daemon, or of the store that none has open.
+/// Writes a backup to `out`, from the running daemon or else directly from the store.
 pub(super) fn backup(node: &TargetNode, out: &mut File) -> Result<(), AdminError> {
     block_on(async {
         match Client::connect(&node.socket).await {
@@ -250,7 +250,7 @@ pub(super) fn backup(node: &TargetNode, out: &mut File) -> Result<(), AdminError
     })
 }
 
-/// Performs the call where the target says; `text` puts the answer into words for people.
+/// Performs `call` on the target node and formats the response as JSON or with `format_text`.
 fn perform_and_format(
     target: &Target,
     call: AdminCall,
@@ -273,10 +273,12 @@ fn perform_at(target: &Target, call: AdminCall) -> Result<Value, AdminError> {
     })
 }
 
-/// The node that is meant. While it runs only its folder has to be known: the settings may be half
-/// edited, or lack the secrets that systemd hands to the service alone.
+/// The node that a command applies to.
+///
+/// For a running node only the data directory is needed. The rest of the settings may be invalid,
+/// because they are being edited or lack the secrets that systemd passes only to the service.
 pub(super) struct TargetNode {
-    /// Where it is asked.
+    /// Path of the node's admin socket.
     pub(super) socket: PathBuf,
     settings: Result<Config, ConfigError>,
 }
@@ -302,7 +304,7 @@ impl TargetNode {
         })
     }
 
-    /// For what is done without it.
+    /// Returns the full configuration, which is needed when no daemon is running.
     pub(super) fn settings(&self) -> Result<&Config, AdminError> {
         let settings = self.settings.as_ref();
         settings.map_err(|error| AdminError::Settings(error.to_string()))
@@ -328,11 +330,11 @@ fn block_on<T>(work: impl Future<Output = Result<T, AdminError>>) -> Result<T, A
     runtime.map_err(AdminError::Runtime)?.block_on(work)
 }
 
-/// Who performs calls.
+/// Connection over which admin calls are performed.
 enum AdminConnection {
-    /// The running daemon.
+    /// Admin socket of the running daemon.
     Socket(Client),
-    /// The store, opened here.
+    /// Store opened by this process.
     Direct(DirectStore),
 }
 
@@ -363,7 +365,7 @@ impl AdminConnection {
     }
 }
 
-/// Sessions come in pages; the rest in one piece.
+/// Performs `call` and, for a session list, fetches and merges all pages.
 async fn perform_all_pages(
     connection: &mut AdminConnection,
     call: AdminCall,
@@ -395,7 +397,7 @@ fn field<'v>(response: &'v Value, name: &str) -> &'v str {
     response[name].as_str().unwrap_or_default()
 }
 
-/// What was done to an account, and how many sessions ended by it.
+/// Formats an account change with the number of sessions that it revoked.
 fn format_revocation(action: &str, response: &Value, kind: AccountKind) -> String {
     let (unreachable, note) = (
         unreachable_nodes_note(response),
@@ -410,7 +412,7 @@ fn format_revocation(action: &str, response: &Value, kind: AccountKind) -> Strin
     }
 }
 
-/// What is to be known of a change where there are other nodes.
+/// Returns a note if peers on an older release did not receive the change.
 fn legacy_peers_note(response: &Value, noun: &str) -> String {
     match response[THIS_NODE_ONLY_FIELD] == true {
         true => {
@@ -420,7 +422,7 @@ fn legacy_peers_note(response: &Value, noun: &str) -> String {
     }
 }
 
-/// Where sessions may go on for a while, if anywhere.
+/// Returns a note listing the nodes that have not applied a revocation yet, if any.
 fn unreachable_nodes_note(response: &Value) -> String {
     match cell(&response["unreachable"]) {
         nodes if nodes.is_empty() => nodes,

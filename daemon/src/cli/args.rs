@@ -1,4 +1,4 @@
-//! The command line: what may be written, and the help that teaches it.
+//! Command-line arguments. The doc comments are the `--help` texts.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,7 +42,7 @@ TIDINGS_LISTEN__PUBLIC=127.0.0.1:9000 is `public` in [listen].
 
 Exit codes: 0 done, 1 refused or failed, 64 wrong usage or configuration, 69 node unreachable.";
 
-/// Live events for browsers and apps, over Socket.IO.
+/// A Socket.IO gateway that delivers live events to browsers and apps.
 #[derive(Debug, Parser)]
 #[command(name = "tidings", version, after_help = AFTER_HELP, subcommand_required = true)]
 #[command(arg_required_else_help = false, disable_help_subcommand = true)]
@@ -53,91 +53,91 @@ pub(super) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Show what Tidings does: a market with two users, at http://127.0.0.1:8080/
+    /// Run a demo with a simulated market and two users at http://127.0.0.1:8080/
     Demo(Demo),
-    /// Run a node until SIGTERM or Ctrl-C, which drain it
+    /// Run a node; SIGTERM or Ctrl-C shuts it down gracefully
     Serve(Settings),
-    /// Check the settings and say what a node would do with them; nothing is started
+    /// Validate the configuration and print a summary, without starting a node
     Check(Settings),
-    /// Make the indexes that snapshots need in the application's MongoDB; safe to repeat
+    /// Create the MongoDB indexes that snapshots need; safe to run repeatedly
     Migrate {
-        /// Say what would be made, and make nothing
+        /// List the missing indexes without creating them
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         settings: Settings,
     },
-    /// Print a configuration file with every setting, its default and its reason
+    /// Print a configuration file with every setting, its default and its documentation
     Config,
-    /// Say whether the node here serves; fails if it does not
+    /// Check the health of the local node; exits with an error if it is not serving
     Health(Target),
-    /// Have the running node read its settings anew, as SIGHUP does, and say what came of it
+    /// Reload the running node's configuration, like SIGHUP, and print the result
     Reload(Target),
-    /// The certificate that the node gets from a CA
+    /// Manage the TLS certificate obtained through ACME
     #[command(subcommand)]
     Certificate(Certificate),
-    /// Look for what is wrong with the node and its machine, and say what to do; fails on a problem
+    /// Diagnose the node and its host and suggest fixes; exits with an error if there is a problem
     Doctor(Target),
-    /// Users who log in with a password
+    /// Manage users who log in with a password
     #[command(subcommand)]
     User(AccountCommand),
-    /// Sessions: what a client connects with
+    /// Manage the sessions that clients connect with
     #[command(subcommand)]
     Session(Session),
-    /// API keys: what a backend calls the private API with
+    /// Manage the API keys that backends use for the HTTP API
     #[command(subcommand)]
     Key(Key),
-    /// Admins: who may use the admin page of the private listener
+    /// Manage accounts for the admin page on the private listener
     #[command(subcommand, mut_subcommands(reword_for_admins))]
     Admin(AccountCommand),
-    /// Several nodes that behave as one
+    /// Create a cluster key and inspect the cluster
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Write all that the node has into one file, while it runs or when it does not
+    /// Back up the node's data to a single file; works whether or not the node is running
     Backup {
-        /// The file; a backup that is there is replaced once the new one is whole
+        /// Backup file to write; an existing backup is replaced only once the new one is complete
         file: PathBuf,
         #[command(flatten)]
         target: Target,
     },
-    /// Make an empty data folder into what a backup holds; the history begins anew
+    /// Restore a backup into an empty data directory; event history is not restored
     Restore(Restore),
-    /// Print the hash of a password that is asked for, for admin_ui.password_hash
+    /// Prompt for a password and print its hash, for admin_ui.password_hash
     HashPassword(Password),
-    /// Write manual pages or shell completions, for whoever packages the program
+    /// Generate man pages or shell completions
     #[command(subcommand)]
     Generate(Generate),
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Certificate {
-    /// Have the running node ask the CA for another one now, as after a key was stolen
+    /// Make the running node request a new certificate now, for example after a key was leaked
     Renew(Target),
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Generate {
-    /// Write a manual page for each command
+    /// Write a man page for each command
     Man {
-        /// The folder, which is made if need be
+        /// Output directory; created if it does not exist
         folder: PathBuf,
     },
-    /// Print the completions of a shell
+    /// Print a shell completion script
     Completions {
-        /// Which shell
+        /// Shell to generate completions for
         shell: clap_complete::Shell,
     },
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// The backup
+    /// Backup file to restore
     pub(super) file: PathBuf,
-    /// Only read all of it and say whether it is whole
+    /// Only verify that the backup is intact, without restoring it
     #[arg(long)]
     pub(super) check: bool,
-    /// What becomes of the sessions in it, some of which may have ended since; by default they are
-    /// kept, and in a cluster dropped, as the other nodes have them
+    /// Whether to restore the backup's sessions, some of which may have been revoked since;
+    /// defaults to keep, or to drop in a cluster, where the other nodes have them
     #[arg(long, value_enum, value_name = "CHOICE")]
     pub(super) sessions: Option<Sessions>,
     #[command(flatten)]
@@ -146,26 +146,26 @@ pub(super) struct Restore {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Sessions {
-    /// They are valid again
+    /// Restore the sessions, making them valid again
     Keep,
-    /// Users log in again
+    /// Discard the sessions, so that users must log in again
     Drop,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Cluster {
-    /// Make the key that nodes of one cluster share, into a new file that only you can read
+    /// Generate the key that the nodes of a cluster share
     Key {
-        /// The file; without it the key is printed
+        /// New file to write, readable only by you; if omitted, the key is printed
         file: Option<PathBuf>,
     },
-    /// Show the nodes, their links and whether they are in step, as the node here sees them
+    /// Show the nodes, their links and their sync state, as seen from the local node
     Status(Target),
-    /// Show who holds the recoverable rooms, and which nodes are counted
+    /// Show the quorum members and how many slots of recoverable rooms each owns
     Slots(Target),
-    /// Remove a node from the quorum at once, in an emergency; normally that is automatic
+    /// Remove a node from the quorum immediately; for emergencies, as removal is normally automatic
     Forget {
-        /// Its id, of 16 digits, as `slots` shows it
+        /// The node's id of 16 hex digits, as listed by `tidings cluster slots`
         #[arg(value_name = "ID")]
         id: String,
         #[command(flatten)]
@@ -175,60 +175,60 @@ pub(super) enum Cluster {
 
 #[derive(Debug, Args)]
 pub(super) struct Demo {
-    /// Forget what an earlier demo stored
+    /// Delete the data of earlier demo runs
     #[arg(long)]
     pub(super) fresh: bool,
-    /// The port of the page, by default 8080; the API takes the one after it
+    /// Port of the demo page, 8080 by default; the HTTP API uses the next port
     #[arg(long)]
     pub(super) port: Option<u16>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Settings {
-    /// The configuration file; without it TIDINGS_CONFIG names it, or the defaults hold
+    /// Configuration file; defaults to TIDINGS_CONFIG, or to the built-in settings if that is unset
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 }
 
-/// Where the node is whose accounts are meant.
+/// Options that select the node to operate on.
 #[derive(Debug, Args)]
 pub(super) struct Target {
     #[command(flatten)]
     pub(super) settings: Settings,
-    /// The node's data folder, instead of the configured one
+    /// The node's data directory, overriding node.data_dir
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
-    /// Answer in JSON, for programs
+    /// Print the result as JSON
     #[arg(long)]
     pub(super) json: bool,
 }
 
-// For users and for admins.
+// Shared by `tidings user` and `tidings admin`.
 #[derive(Debug, Subcommand)]
 pub(super) enum AccountCommand {
-    /// Add a user, on all nodes; the password is asked for
+    /// Add a user on all nodes; prompts for the password
     Add {
-        /// What the user logs in as
+        /// Login name
         name: String,
         #[command(flatten)]
         password: Password,
         #[command(flatten)]
         target: Target,
     },
-    /// Give a user another password, and end the user's sessions
+    /// Change a user's password and revoke the user's sessions
     Passwd {
-        /// Whose password
+        /// Login name
         name: String,
         #[command(flatten)]
         password: Password,
         #[command(flatten)]
         target: Target,
     },
-    /// List the users
+    /// List all users
     List(Target),
-    /// Remove a user, and end the user's sessions
+    /// Remove a user and revoke the user's sessions
     Remove {
-        /// Who
+        /// Login name
         name: String,
         #[command(flatten)]
         target: Target,
@@ -237,12 +237,12 @@ pub(super) enum AccountCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct Password {
-    /// Read the password from standard input, up to the first line's end
+    /// Read the password from the first line of standard input instead of prompting
     #[arg(long)]
     pub(super) password_stdin: bool,
 }
 
-/// The same for admins, in words of their own.
+/// Rewords the help of the shared account subcommands for `tidings admin`.
 fn reword_for_admins(command: clap::Command) -> clap::Command {
     let about = match command.get_name() {
         "add" => {
@@ -259,27 +259,27 @@ fn reword_for_admins(command: clap::Command) -> clap::Command {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Session {
-    /// Make a session for any user, known to this node or not, and print its id; it is good on all nodes
+    /// Create a session that is valid on all nodes and print its id; the user needs no account
     Create {
-        /// The user's id
+        /// User id
         user: String,
-        /// How long it lasts, such as 30m or 8h; by default auth.session_ttl
+        /// Session lifetime, such as 30m or 8h; defaults to auth.session_ttl
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         ttl: Option<Duration>,
         #[command(flatten)]
         target: Target,
     },
-    /// List the sessions that have not ended; their ids are secrets
+    /// List active sessions; treat their ids as secrets
     List {
-        /// Only this user's
+        /// List only this user's sessions
         #[arg(long, value_name = "USER")]
         user: Option<String>,
         #[command(flatten)]
         target: Target,
     },
-    /// End a session and close its sockets
+    /// Revoke a session and disconnect its sockets
     Revoke {
-        /// The session's id; it may start with a hyphen
+        /// Session id; may start with a hyphen
         #[arg(allow_hyphen_values = true)]
         id: String,
         #[command(flatten)]
@@ -289,11 +289,11 @@ pub(super) enum Session {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Key {
-    /// Make a key for all nodes and print it; it cannot be shown again
+    /// Create an API key that is valid on all nodes and print it; it cannot be displayed again
     Create {
-        /// What it is for, such as the name of the backend
+        /// Label for the key, such as the name of the backend that uses it
         name: String,
-        /// What it may do; say it again, or put commas between, for more than one
+        /// Permission to grant; repeat the option or separate values with commas to grant several
         #[arg(
             long = "scope",
             value_enum,
@@ -305,11 +305,11 @@ pub(super) enum Key {
         #[command(flatten)]
         target: Target,
     },
-    /// List the keys; what they are made of is not known
+    /// List API keys, without their secrets
     List(Target),
-    /// End a key
+    /// Revoke an API key
     Revoke {
-        /// The key's id, as `key list` shows it
+        /// Key id, as listed by `tidings key list`
         id: String,
         #[command(flatten)]
         target: Target,

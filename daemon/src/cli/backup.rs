@@ -25,32 +25,32 @@ use crate::{
     files::{self, ignore_not_found},
 };
 
-/// What the first bytes of every backup are.
+/// Magic bytes at the start of every backup file.
 const BACKUP_MAGIC: &[u8] = b"tidings-backup ";
 
-/// Why there is no backup, or nothing was restored from one.
+/// Error from `tidings backup` or `tidings restore`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackupCommandError {
-    /// Neither the daemon nor the store gave one.
+    /// Neither the daemon nor the store could provide the backup.
     #[error(transparent)]
     Source(#[from] AdminError),
-    /// The file could not be written; one that was there is as it was.
+    /// Writing failed. An existing backup file is unchanged.
     #[error("cannot write {}: {error}", file.display())]
     Write { file: PathBuf, error: io::Error },
-    /// The file in whose place the backup would be is something else.
+    /// The destination exists and is not a backup.
     #[error("{} exists and is no backup: it is not replaced", .0.display())]
     NotABackup(PathBuf),
-    /// What came is not whole.
+    /// The backup is incomplete or corrupt.
     #[error("the backup {} cannot be used: {error}", file.display())]
     Corrupt {
         file: PathBuf,
-        /// What is wrong with it.
+        /// The verification error.
         error: BackupError,
     },
-    /// Nothing was restored.
+    /// The restore failed and nothing was restored.
     #[error("nothing was restored from {}: {error}", file.display())]
     Restore { file: PathBuf, error: RestoreError },
-    /// A backup is restored only where nothing is.
+    /// The data directory to restore into is not empty.
     #[error(
         "{} is not empty: it has {entry:?}. Stop the node, move the folder away, and restore into \
          an empty one",
@@ -58,10 +58,10 @@ pub(super) enum BackupCommandError {
     )]
     NotEmpty {
         dir: PathBuf,
-        /// Something in it.
+        /// Name of one entry in the directory.
         entry: String,
     },
-    /// Files that root makes could not be read by the daemon.
+    /// The caller is root and would create files that the daemon's user cannot read.
     #[error(transparent)]
     WrongOwner(DirectError),
 }
@@ -72,7 +72,7 @@ impl BackupCommandError {
     }
 }
 
-/// Takes a backup, and answers what to print.
+/// Runs `tidings backup` and returns its output.
 pub(super) fn create(file: &Path, target: &Target) -> Result<String, CliError> {
     let (header, contents) = write_backup_file(&admin::TargetNode::resolve(target)?, file)?;
     Ok(admin::format_output(
@@ -82,7 +82,7 @@ pub(super) fn create(file: &Path, target: &Target) -> Result<String, CliError> {
     ))
 }
 
-/// The file is there at the end, whole and checked, or as it was.
+/// Writes and verifies a backup, then atomically replaces `file`. On error, `file` is unchanged.
 fn write_backup_file(
     node: &admin::TargetNode,
     file: &Path,
@@ -92,8 +92,8 @@ fn write_backup_file(
         error,
     };
     check_overwritable(file)?;
-    // New, and of a name of its own: another backup may be under way, and nobody shall have laid
-    // out a file or a link for what is secret.
+    // Create the file exclusively and with a unique name: another backup may be running, and a
+    // planted file or symlink must not receive the secrets.
     let partial = with_suffix(file, &format!(".{}.partial", std::process::id()));
     let mut out = files::create_private(&partial).map_err(failed)?;
     let written = admin::backup(node, &mut out)
@@ -110,7 +110,7 @@ fn write_backup_file(
             Ok(found)
         });
     if written.is_err() {
-        // The error that counts is the first one.
+        // Ignore a cleanup failure and report the original error.
         let _ = fs::remove_file(&partial);
     }
     written
@@ -134,7 +134,7 @@ fn check_overwritable(file: &Path) -> Result<(), BackupCommandError> {
     }
 }
 
-/// Restores a backup, or only looks at it, and answers what to print.
+/// Runs `tidings restore`, or only verifies the backup with `--check`, and returns the output.
 pub(super) fn restore(command: &Restore) -> Result<String, CliError> {
     let (file, target) = (&command.file, &command.target);
     if command.check {
@@ -150,7 +150,7 @@ pub(super) fn restore(command: &Restore) -> Result<String, CliError> {
     }
     let node = admin::TargetNode::resolve(target)?;
     let config = node.settings()?;
-    // Of the sessions that have ended since, the other nodes know; of a node alone nobody does.
+    // In a cluster the peers have the current sessions; a standalone node has only the backup's.
     let in_cluster = config.cluster.key.is_some();
     let sessions = match command.sessions {
         Some(choice) => choice == Sessions::Keep,
@@ -193,12 +193,12 @@ fn restore_into_data_dir(
         skip_meta_keys: &[backup::NODE_ID_KEY],
     };
     let restored = refill(file, &config.node.store_dir(), choice).map_err(broken)?;
-    // Last: should they be lost, new ones are made.
+    // Written last, because these files can be recreated if they are lost.
     backup::restore_extra_files(dir, &restored.extra_files).map_err(failed)?;
     Ok(restored)
 }
 
-/// The folder is there and empty, and files made in it are the daemon's.
+/// Creates the data directory if needed, and checks that it is empty and has a suitable owner.
 fn prepare_data_dir(dir: &Path) -> Result<(), BackupCommandError> {
     let failed = |error| BackupCommandError::Write {
         file: dir.to_owned(),
@@ -251,7 +251,7 @@ fn format_report(report: &Value) -> String {
     ])
 }
 
-/// What follows from a restore that nobody else can do.
+/// Returns notes on the consequences of a restore that the operator may need to act on.
 fn post_restore_notes(report: &Value, in_cluster: bool) -> String {
     let mut restore_notes = "The history of recoverable rooms begins anew: clients are told \
                       `recovered: false` once.\n"
@@ -283,7 +283,7 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Writes what comes, as it comes.
+/// Appends a chunk of the backup to `out`.
 pub(super) fn write_chunk(out: &mut File, bytes: &[u8]) -> Result<(), AdminError> {
     out.write_all(bytes).map_err(AdminError::Write)
 }

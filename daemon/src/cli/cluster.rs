@@ -1,4 +1,4 @@
-//! `tidings cluster`: the key that nodes share, and how they are.
+//! `tidings cluster`: key generation and cluster status.
 
 use std::{
     io::{self, Write},
@@ -11,18 +11,18 @@ use tidings_cluster::ClusterKey;
 use super::{CliError, admin, args::Cluster, output::table};
 use crate::{app::admin_rpc, files};
 
-/// Why there is no key.
+/// Error from `tidings cluster key`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ClusterError {
-    /// It could not be made.
+    /// Generating the key failed.
     #[error(transparent)]
     Key(#[from] tidings_cluster::KeyError),
-    /// It could not be written; a file that was there is as it was.
+    /// Writing the key failed. An existing file is never overwritten.
     #[error("cannot write {}: {error}{}", file.display(), overwrite_hint(error))]
     Write { file: PathBuf, error: io::Error },
 }
 
-/// Does what is asked, and answers what to print.
+/// Runs a `tidings cluster` subcommand and returns its output.
 pub(super) fn run(command: Cluster) -> Result<String, CliError> {
     match command {
         Cluster::Key { file: None } => Ok(ClusterKey::generate().map_err(ClusterError::from)?),
@@ -68,7 +68,7 @@ fn overwrite_hint(error: &io::Error) -> &'static str {
     }
 }
 
-/// Who holds the slots, in words: a line for each node that is counted.
+/// Formats slot ownership as a table with one row per quorum member.
 fn format_slots(response: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let owned_by = |id: &Value| {
@@ -108,7 +108,7 @@ fn format_slots(response: &Value) -> String {
     output
 }
 
-/// The answer in words.
+/// Formats the cluster status as a table with one row per node.
 fn format_status(response: &Value) -> String {
     let own = &response["node"];
     if response["clustered"] != true {
@@ -153,7 +153,7 @@ fn format_status(response: &Value) -> String {
             Some(via) => format!("{link} via {via}"),
             None => link,
         };
-        // What was last known of a node that is gone does not hold any more.
+        // The last known values of a dead node are outdated.
         let if_alive = |cell: String| match peer["alive"] == true {
             true => cell,
             false => "-".to_owned(),

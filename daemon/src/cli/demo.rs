@@ -1,4 +1,4 @@
-//! The demo's settings and its folder below the temporary one.
+//! Configuration and temporary data directory for `tidings demo`.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -13,19 +13,20 @@ use crate::{
     demo::trader::TraderSetup,
 };
 
-/// New connections a minute that one browser may open while somebody plays with the page.
+/// Per-IP connection limit, raised so that reloading the demo page repeatedly does not hit it.
 const CONNECTIONS_PER_MINUTE: u32 = 120;
 
-/// Why the demo cannot start. Nothing was changed.
+/// Error from preparing the demo's data directory.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DemoError {
-    /// Emptying its folder would pull the ground from under it.
+    /// `--fresh` would delete the directory of a running demo.
     #[error("a demo is running in {}; stop it first, or leave out --fresh", .0.display())]
     Running(PathBuf),
-    /// Temporary folders are shared; another user could have put this one there.
+    /// The path is not a directory of this user. Anyone can create it in the shared temporary
+    /// directory.
     #[error("{} is not a folder of yours; remove it, or set TMPDIR", .0.display())]
     NotOwned(PathBuf),
-    /// The folder cannot be made, looked at or emptied.
+    /// Creating, inspecting or emptying the directory failed.
     #[error("cannot {action} {}: {error}", dir.display())]
     Io {
         action: &'static str,
@@ -34,8 +35,8 @@ pub(super) enum DemoError {
     },
 }
 
-/// Makes the demo's folder, emptied if so asked, and the settings for it; and a plan for orders, if there is
-/// an executor.
+/// Prepares the data directory and returns the demo's configuration, plus the trader's setup if
+/// `tidings-trader` is installed.
 pub(super) fn prepare(
     options: &Demo,
     config: Config,
@@ -66,12 +67,12 @@ fn demo_config(mut config: Config, dir: PathBuf, port: Option<u16>) -> Config {
     config.tls = None;
     config.acme.domains.clear();
     config.limits.connections_per_minute_per_ip = Some(CONNECTIONS_PER_MINUTE);
-    // Its page is for them.
+    // The demo page needs the built-in channels, so a linked server must not take them over.
     config.names_namespaces = true;
     config
 }
 
-/// The port of the API: the one after the page's, or any.
+/// Returns the port after `port`, or 0 (any free port) if `port` is 0 or the last one.
 fn api_port(port: u16) -> u16 {
     if port == 0 {
         0
@@ -104,10 +105,10 @@ fn prepare_data_dir(node: &Node, fresh: bool) -> Result<(), DemoError> {
     Ok(())
 }
 
-/// Whether the folder is there; an error if it is not this user's alone.
+/// Returns whether `dir` exists. Fails if it is not a directory owned by the current user.
 fn exists_and_is_owned(dir: &Path) -> Result<bool, DemoError> {
     let uid = rustix::process::geteuid().as_raw();
-    // A link is not followed: it could lead to any folder of this user.
+    // Do not follow a symlink: it could point to any of this user's directories.
     match fs::symlink_metadata(dir) {
         Ok(found) if found.is_dir() && found.uid() == uid => Ok(true),
         Ok(_) => Err(DemoError::NotOwned(dir.to_owned())),

@@ -1,19 +1,19 @@
-//! `tidings doctor`: what is wrong with a node and the machine that it is on, and what to do.
+//! `tidings doctor`: diagnoses a node and its host, and suggests fixes.
 //!
-//! | module | looks at |
+//! | module | checks |
 //! |---|---|
-//! | `finding` | PURE: what was found, and how it is said |
-//! | `machine` | open files, the clock, what the kernel allows |
-//! | `folder` | the data folder and the store in it |
-//! | `history` | the memory of recoverable rooms |
-//! | `link` | Socket.IO servers that namespaces need |
-//! | `hooks` | whether the application's URLs answer |
-//! | `ports` | whether the node can listen |
-//! | `certificate` | the files of `[tls]`, or what `[acme]` has kept |
-//! | `cluster` | the key, and the other nodes |
-//! | `mongo` | the MongoDB that an application shares, and the rights there |
+//! | `finding` | PURE: results and their formatting |
+//! | `machine` | open file limit, clock and sysctls |
+//! | `data_dir` | data directory, disk and store |
+//! | `history` | memory use of recoverable rooms |
+//! | `link` | presence of linked Socket.IO servers |
+//! | `hooks` | reachability of hook URLs |
+//! | `ports` | listener addresses |
+//! | `certificate` | the `[tls]` files or the stored ACME certificate |
+//! | `cluster` | cluster key and seeds |
+//! | `mongo` | MongoDB connectivity and privileges |
 //!
-//! Nothing is changed, and everything outside is asked under a deadline.
+//! All checks are read-only, and every external request has a timeout.
 
 use std::{io, path::Path, time::Duration};
 
@@ -39,25 +39,25 @@ mod ports;
 
 use finding::{Finding, Severity};
 
-/// How long a disk may take to answer.
+/// Timeout for a check that accesses the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is looked at.
+/// Input shared by all checks.
 struct CheckContext {
     config: Config,
     node: NodeProbe,
     now: i64,
 }
 
-/// What was seen of a node on the data folder.
+/// Result of probing the admin socket in the data directory.
 enum NodeProbe {
-    /// None runs.
+    /// No node is running.
     NotRunning,
-    /// Whether one runs cannot be seen.
+    /// The socket is inaccessible, so it is unknown whether a node is running.
     Unknown,
-    /// One runs and does not say how it is.
+    /// A node is running but returned no health report.
     Unresponsive,
-    /// One runs, and this is what it says of itself.
+    /// A node is running and returned this health report.
     Responding(Value),
 }
 
@@ -74,16 +74,17 @@ impl NodeProbe {
     }
 }
 
-/// A part of which nothing can be said as long as it is not known whether a node runs.
+/// Returns the finding for a check that was skipped because it is unknown whether a node is
+/// running.
 fn skipped(about: &'static str) -> Finding {
     Finding::warning(about, "not looked at: whether a node runs is not known")
         .with_advice("see what is said of the node")
 }
 
-/// Looks at one part, and may wait for a disk.
+/// A check that may block on disk I/O.
 type BlockingCheck = fn(&CheckContext) -> Vec<Finding>;
 
-/// Looks at everything; gives what to print, and whether nothing is a problem.
+/// Runs all checks. Returns the output, and `true` if no problem was found.
 pub(super) fn run(target: &Target) -> Result<(String, bool), CliError> {
     let target_node = admin::TargetNode::resolve(target);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -103,7 +104,7 @@ pub(super) fn run(target: &Target) -> Result<(String, bool), CliError> {
             Err(error) => vec![invalid_settings(error)],
         }
     });
-    // A disk that hangs shall not hold up the exit.
+    // Do not let a hung disk delay the exit.
     runtime.shutdown_background();
     let is_healthy = findings.iter().all(|it| it.severity != Severity::Problem);
     let text = match target.json {
@@ -120,7 +121,7 @@ pub(super) fn run(target: &Target) -> Result<(String, bool), CliError> {
     Ok((text, is_healthy))
 }
 
-/// What is said of settings that are wrong.
+/// Returns the finding for an invalid configuration.
 fn invalid_settings(error: &admin::AdminError) -> Finding {
     Finding::problem("settings", error.to_string()).with_advice(
         "mend them; secrets that systemd hands to the service alone (/etc/credstore) are not seen \
@@ -163,7 +164,7 @@ async fn run_checks(config: Config) -> Vec<Finding> {
     findings
 }
 
-/// Asks the node itself.
+/// Fetches the node's own health report.
 async fn probe_node(socket: &Path) -> (NodeProbe, Finding) {
     const TOPIC: &str = "node";
     match admin::fetch_detailed_health(socket).await {
@@ -196,7 +197,7 @@ async fn probe_node(socket: &Path) -> (NodeProbe, Finding) {
     }
 }
 
-/// What a node is that cannot be asked, and what to do.
+/// Maps a failed health request to the node's state and to advice.
 fn classify_client_error(error: &ClientError) -> (NodeProbe, &'static str) {
     match error {
         ClientError::NoResponse { .. } => (

@@ -1,5 +1,4 @@
-//! `tidings generate`: manual pages and completions, made from the commands themselves so that they
-//! cannot differ from them.
+//! `tidings generate`: man pages and shell completions, derived from the argument definitions.
 
 use std::{io, path::PathBuf};
 
@@ -7,7 +6,7 @@ use clap::CommandFactory;
 
 use super::args::{Cli, Generate};
 
-/// Why files are missing. Some may have been written.
+/// Error from writing man pages. Some of them may have been written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write manual pages into {}: {error}", dir.display())]
 pub(super) struct GenerateError {
@@ -15,7 +14,7 @@ pub(super) struct GenerateError {
     error: io::Error,
 }
 
-/// Does what is asked, and answers what to print.
+/// Runs a `tidings generate` subcommand and returns its output.
 pub(super) fn run(command: Generate) -> Result<String, GenerateError> {
     match command {
         Generate::Man { folder: dir } => {
@@ -38,7 +37,7 @@ pub(super) fn run(command: Generate) -> Result<String, GenerateError> {
 mod tests {
     use super::*;
 
-    /// `tidings`, `tidings-user`, `tidings-user-add`…
+    /// Collects the expected file name and description of each page: `tidings.1`, `tidings-user.1`…
     fn pages(command: &clap::Command, name: &str, pages: &mut Vec<(String, String)>) {
         let about = command
             .get_about()

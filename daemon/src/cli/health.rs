@@ -1,16 +1,16 @@
-//! `tidings health`: whether the node here serves, for container hosts and deployments.
+//! `tidings health`: health check of the local node, for container runtimes and deploy scripts.
 
 use serde_json::Value;
 
 use super::{CliError, admin, args::Target};
 use crate::app::admin_rpc;
 
-/// Why a node does not serve, as it says itself.
+/// The node reports that it is not serving. Holds its status and reasons.
 #[derive(Debug, thiserror::Error)]
 #[error("the node does not serve: {0}")]
 pub(super) struct UnhealthyError(String);
 
-/// Asks the node, and answers what to print if it serves.
+/// Queries the node's health. Returns the output if the status is `ok` or `degraded`.
 pub(super) fn run(target: &Target) -> Result<String, CliError> {
     let mut report = Value::Null;
     let output = admin::query_running_node(target, "GET", admin_rpc::HEALTH_PATH, |output| {

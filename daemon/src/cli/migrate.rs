@@ -1,4 +1,4 @@
-//! `tidings migrate`: the indexes that Tidings needs in an application's MongoDB.
+//! `tidings migrate`: creates the indexes that Tidings needs in the application's MongoDB.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -9,37 +9,37 @@ use super::output;
 use crate::config::{Condition, Config};
 use crate::gateway;
 
-/// What this program knows to do. A database of a later version is left alone.
+/// Migration version of this program. A database with a later version is left untouched.
 const SCHEMA_VERSION: i64 = 1;
 
-/// The document by which two that migrate at once wait for each other.
+/// Name of the lease that serializes concurrent migrations.
 const LEASE_NAME: &str = "migrate";
 
-/// How often it is written, and looked at.
+/// Interval at which the holder renews the lease and others poll it.
 const LEASE_RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Without a beat for this long, whoever held it is gone.
+/// Time without a renewal after which the lease may be taken over.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
 
-/// How long another may take.
+/// Maximum time to wait for another migration.
 const LEASE_WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Why nothing was done, or not all.
+/// Error from `tidings migrate`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MigrateError {
-    /// The settings cannot be used.
+    /// The MongoDB settings are invalid.
     #[error("{0}")]
     Settings(String),
-    /// MongoDB did not do it. What was made before stays.
+    /// A MongoDB operation failed. Indexes that were already created remain.
     #[error("MongoDB: {0}")]
     Mongo(#[from] MongoError),
-    /// A later program was here.
+    /// A later version has already migrated the database.
     #[error("the database is of version {0}; this program knows version {SCHEMA_VERSION} only")]
     TooNew(i64),
-    /// Another is at it.
+    /// Another migration holds the lease.
     #[error("another has been migrating for {LEASE_WAIT_TIMEOUT:?}; try again when it is done")]
     Busy,
-    /// No thread could be had.
+    /// Starting the async runtime failed.
     #[error("cannot start: {0}")]
     Runtime(#[from] std::io::Error),
 }
@@ -53,21 +53,21 @@ impl MigrateError {
     }
 }
 
-/// An index that is needed.
+/// An index that a snapshot or stored list query needs.
 struct RequiredIndex {
     collection: String,
     index: Index,
-    /// How many of its fields are compared.
+    /// Number of leading fields that the query compares for equality.
     equality_fields: usize,
     purpose: String,
 }
 
-/// Makes what is missing, or says what is.
+/// Creates the missing indexes, or only lists them if `dry_run` is set.
 pub(super) fn run(config: &Config, dry_run: bool) -> Result<String, MigrateError> {
     let opened = gateway::open_mongo(config);
     let opened = opened.map_err(|error| MigrateError::Settings(error.to_string()))?;
     let Some(mongo) = opened else {
-        // A deployment migrates, whatever it deploys.
+        // Not an error: deploy scripts run this command regardless of the configuration.
         return Ok("no MongoDB is configured: there is nothing to migrate\n".to_owned());
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -80,7 +80,7 @@ pub(super) fn run(config: &Config, dry_run: bool) -> Result<String, MigrateError
     })
 }
 
-/// Sees to it while no other node does.
+/// Migrates while holding the lease.
 async fn run_exclusively(
     config: &Config,
     mongo: &Mongo,
@@ -94,7 +94,7 @@ async fn run_exclusively(
         return ensure_indexes(config, mongo, true).await;
     }
     let lease = MigrationLease::acquire(mongo, &config.node.name).await?;
-    // The beat goes on until the work is done.
+    // Renew the lease until the migration finishes.
     let result = tokio::select! {
         result = migrate(config, mongo) => result,
         error = lease.keep_alive(mongo) => Err(error),
@@ -111,7 +111,7 @@ async fn migrate(config: &Config, mongo: &Mongo) -> Result<String, MigrateError>
     Ok(report)
 }
 
-/// Sees to each index; gives a table of what is and was done.
+/// Creates each missing index and returns a table with the state of all required ones.
 async fn ensure_indexes(
     config: &Config,
     mongo: &Mongo,
@@ -146,7 +146,8 @@ async fn ensure_indexes(
     Ok(report)
 }
 
-/// Sessions are the application's, and so is their end.
+/// Returns a warning if the sessions collection lacks a TTL index. Creating one is up to the
+/// application.
 async fn check_session_ttl_index(
     config: &Config,
     mongo: &Mongo,
@@ -156,7 +157,7 @@ async fn check_session_ttl_index(
         return Ok(None);
     }
     let existing = match mongo.indexes(sessions).await {
-        // Nothing is made there, so nothing but this needs the right.
+        // Not fatal: only this check needs the privilege.
         Err(error @ MongoError::AccessDenied(_)) => {
             return Ok(Some(format!(
                 "whether {sessions} has an index by which sessions expire cannot be told: {error}"
@@ -223,13 +224,13 @@ fn format_index(index: &Index) -> String {
     index.keys.iter().map(field).collect::<Vec<_>>().join(", ")
 }
 
-/// The right to migrate.
+/// Lease that grants exclusive permission to migrate.
 struct MigrationLease {
     fence: i64,
 }
 
 impl MigrationLease {
-    /// Waits until nobody else has it, or has died with it.
+    /// Waits until the lease is released or has expired, and then takes it.
     async fn acquire(mongo: &Mongo, node: &str) -> Result<Self, MigrateError> {
         let started_at = Instant::now();
         let holder = format!("{node}/{}", std::process::id());
@@ -251,7 +252,7 @@ impl MigrationLease {
         Err(MigrateError::Busy)
     }
 
-    /// Says again and again that it is held; ends if it is not any more.
+    /// Renews the lease periodically. Returns only if it is lost.
     async fn keep_alive(&self, mongo: &Mongo) -> MigrateError {
         loop {
             tokio::time::sleep(LEASE_RENEW_INTERVAL).await;
@@ -261,14 +262,14 @@ impl MigrationLease {
             {
                 Ok(true) => {}
                 Ok(false) => return MigrateError::Busy,
-                // The next beat may do.
+                // The next renewal may succeed.
                 Err(error) => tracing::debug!(%error, "no beat"),
             }
         }
     }
 
     async fn release(&self, mongo: &Mongo) {
-        // If it fails, others wait a little longer.
+        // If this fails, others wait for the lease to expire.
         let _ = mongo.renew_lease(LEASE_NAME, self.lease_update(true)).await;
     }
 

@@ -1,15 +1,15 @@
-//! Plain text in columns. Control characters and those that turn the text are escaped.
+//! Formats tables for the terminal. Control and bidirectional override characters are escaped.
 
 use std::fmt::Write;
 
 use tidings_line::escape;
 
-/// Escapes each line of a text, which may quote names, servers and certificates.
+/// Escapes each line of `text`, which may include untrusted names and server messages.
 pub(super) fn escape_lines(text: &str) -> String {
     text.split('\n').map(escape).collect::<Vec<_>>().join("\n")
 }
 
-/// A heading and rows; each column is as wide as its widest cell.
+/// Formats a table in which each column is as wide as its widest cell.
 pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) -> String {
     let escaped = |row: &[String; N]| row.each_ref().map(|cell| escape(cell).into_owned());
     let rows: Vec<[String; N]> = rows.iter().map(escaped).collect();
@@ -33,7 +33,7 @@ pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
     text
 }
 
-/// Names and what they stand for, one pair a line.
+/// Formats aligned key-value pairs, one per line.
 pub(super) fn key_value_lines(pairs: &[(&str, &str)]) -> String {
     let width = pairs
         .iter()

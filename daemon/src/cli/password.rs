@@ -1,4 +1,4 @@
-//! Asking for a password without showing it.
+//! Reads a password from the terminal without echo, or from standard input.
 
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -8,31 +8,31 @@ use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
 
-/// The longest line that can be a password; more is read only to be refused.
+/// Maximum length of the input line. Slightly more is read to detect an overlong one.
 const MAX_PASSWORD_BYTES: u64 = 4096;
 
-/// What Ctrl-C sends while it does not interrupt.
+/// Byte that Ctrl-C produces while terminal signals are disabled.
 const CTRL_C: u8 = 3;
 
-/// Why there is no password.
+/// Error from reading a password.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PasswordError {
-    /// It was empty, or nothing came.
+    /// The input was empty.
     #[error("no password was given")]
     Missing,
-    /// It was too long.
+    /// The input exceeds `MAX_PASSWORD_BYTES`.
     #[error("a password has at most {MAX_PASSWORD_BYTES} bytes")]
     TooLong,
-    /// It was not UTF-8.
+    /// The input is not valid UTF-8.
     #[error("the password is not UTF-8 text")]
     NotUtf8,
-    /// Two different ones were typed.
+    /// The confirmation differs from the first entry.
     #[error("the two passwords differ")]
     Mismatch,
-    /// Ctrl-C.
+    /// The user pressed Ctrl-C.
     #[error("interrupted")]
     Interrupted,
-    /// There is nobody to ask.
+    /// There is no terminal to prompt on.
     #[error("standard input is not a terminal: give the password there with --password-stdin")]
     NoTerminal,
     /// Reading failed.
@@ -40,7 +40,7 @@ pub(super) enum PasswordError {
     Io(#[from] io::Error),
 }
 
-/// Asks twice on the terminal, or reads the first line of standard input if `from_stdin`.
+/// Prompts twice on the terminal, or reads the first line of standard input if `from_stdin` is set.
 pub(super) fn read(from_stdin: bool) -> Result<String, PasswordError> {
     if from_stdin {
         let password = read_line(io::stdin().lock())?;
@@ -69,11 +69,11 @@ fn prompt_hidden(mut terminal: &File, prompt: &str) -> Result<String, PasswordEr
     password
 }
 
-/// One line, without its end.
+/// Reads one line, without its line ending.
 fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
     let mut bytes = Vec::new();
     let mut input = input.take(MAX_PASSWORD_BYTES + 3);
-    // Ctrl-C ends a line where it does not interrupt.
+    // Read byte by byte: with signals disabled, Ctrl-C also terminates the line.
     loop {
         let mut byte = [0];
         if input.read(&mut byte)? == 0 || byte[0] == b'\n' {
@@ -84,11 +84,11 @@ fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
         }
         bytes.push(byte[0]);
     }
-    // In big-endian UTF-16, the line feed's first byte has been read.
+    // In big-endian UTF-16, the line feed's leading zero byte has already been read.
     if bytes.starts_with(&[0xfe, 0xff]) && bytes.len() % 2 == 1 {
         bytes.pop();
     }
-    // White space may be part of a password, so only the line's end is left out.
+    // Whitespace may be part of a password, so strip only the line ending.
     let text = tidings_base::text_file::decode(&bytes);
     match text
         .as_deref()
@@ -103,10 +103,10 @@ fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
     }
 }
 
-/// A terminal that does not show what is typed, until this is dropped.
+/// Disables terminal echo until dropped.
 ///
-/// Ctrl-C must not end the program meanwhile, or the shell would be left silent: it ends the line
-/// instead, which is then taken as an interruption.
+/// Ctrl-C would otherwise kill the process and leave the shell without echo. It is therefore
+/// remapped to end the line, and reported as `PasswordError::Interrupted`.
 struct NoEchoGuard<'t> {
     terminal: &'t File,
     original: Termios,
@@ -127,7 +127,7 @@ impl<'t> NoEchoGuard<'t> {
 
 impl Drop for NoEchoGuard<'_> {
     fn drop(&mut self) {
-        // A terminal that is gone has nothing to be put back.
+        // Fails only if the terminal is gone.
         let _ = tcsetattr(
             self.terminal.as_fd(),
             OptionalActions::Flush,

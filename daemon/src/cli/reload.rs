@@ -1,11 +1,11 @@
-//! `tidings reload`: the running daemon reads its settings anew.
+//! `tidings reload`: makes the running daemon reload its configuration.
 
 use serde_json::Value;
 
 use super::{CliError, admin, args::Target};
 use crate::app::admin_rpc;
 
-/// Has the daemon reload, and answers what to print.
+/// Requests a reload and returns the formatted result.
 pub(super) fn run(target: &Target) -> Result<String, CliError> {
     admin::query_running_node(target, "POST", admin_rpc::RELOAD_PATH, format_result)
 }

@@ -1,7 +1,8 @@
-//! What root asks of the service on this machine is done as the service would do it: as its user, with its
-//! settings and, if systemd runs it, its environment and credentials, which only the unit knows.
+//! Re-executes root's commands as the `tidings` service.
 //!
-//! That holds for whoever does not say which node is meant, by an option or a variable.
+//! The command then runs as the service's user and with its configuration. Under systemd it also
+//! gets the unit's environment and credentials. This applies only if no option or environment
+//! variable selects a node.
 
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
@@ -17,13 +18,13 @@ use crate::config;
 
 const SERVICE_UNIT: &str = "tidings.service";
 
-/// Where the package has the service's settings.
+/// Path of the service's configuration file, as installed by the package.
 const SERVICE_CONFIG_PATH: &str = "/etc/tidings/tidings.toml";
 
-/// There while systemd runs the machine, and can be asked to run something.
+/// Paths that exist when systemd is running and reachable over D-Bus.
 const SYSTEMD_PATHS: [&str; 2] = ["/run/systemd/system", "/run/dbus/system_bus_socket"];
 
-/// What of the unit says how its program sees the machine.
+/// Unit properties that the re-executed command inherits.
 const INHERITED_PROPERTIES: [&str; 5] = [
     "User",
     "Environment",
@@ -32,7 +33,7 @@ const INHERITED_PROPERTIES: [&str; 5] = [
     "LoadCredentialEncrypted",
 ];
 
-/// Does not return if the command is carried out for the service.
+/// Replaces this process with one that runs as the service, if applicable. Otherwise returns.
 pub(super) fn exec_as_service_if_root(matches: &ArgMatches, args: &[OsString]) {
     let mut names = std::env::vars_os().map(|(name, _)| name);
     let has_tidings_env = names.any(|name| name.as_encoded_bytes().starts_with(b"TIDINGS_"));
@@ -47,11 +48,11 @@ pub(super) fn exec_as_service_if_root(matches: &ArgMatches, args: &[OsString]) {
     };
     let run = systemd_run_command(&program, &args[1..]);
     let run = run.or_else(|| Some(command_as_owner(&program, &args[1..], &owner?)));
-    // Where that cannot be done, root does it himself.
+    // If `exec` fails, continue as root.
     let _ = run.map(|mut run| run.exec());
 }
 
-/// Whose the service's data folder is, unless that is root.
+/// Returns the metadata of the service's data directory, unless root owns it.
 fn data_dir_metadata() -> Option<Metadata> {
     fs::metadata(config::data_dir(Some(Path::new(SERVICE_CONFIG_PATH)), [])?)
         .ok()
@@ -67,7 +68,8 @@ fn systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
         .output();
     let unit = String::from_utf8_lossy(&unit.ok()?.stdout).replace("\\\n", " ");
     let mut run = Command::new("systemd-run");
-    // With a terminal it takes the second of these: passwords are asked for there.
+    // With both `--pipe` and `--pty`, systemd-run uses a pty on a terminal, which password prompts
+    // need.
     run.args(["--quiet", "--wait", "--collect", "--pipe", "--pty"]);
     run.arg("--description=tidings, as root has asked");
     run.args(
@@ -81,7 +83,7 @@ fn systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
     Some(run)
 }
 
-/// systemd takes `$` for the begin of a variable's name, and `$$` for `$`.
+/// Doubles each `$`, which systemd would otherwise expand as a variable.
 fn escape_dollars(arg: &OsString) -> OsString {
     let bytes = arg.as_bytes().iter();
     let doubled = bytes.flat_map(|byte| std::iter::repeat_n(*byte, 1 + usize::from(*byte == b'$')));
@@ -96,7 +98,8 @@ fn command_as_owner(program: &Path, args: &[OsString], owner: &Metadata) -> Comm
     run
 }
 
-/// Whether a command takes settings, and is not told which. `user` is the service's.
+/// Returns whether the command operates on a node without selecting one. `user` is the service's
+/// uid.
 fn targets_service(matches: &ArgMatches, user: Option<u32>) -> bool {
     let (mut leaf, mut name) = (matches, "");
     while let Some((next, next_matches)) = leaf.subcommand() {
@@ -104,7 +107,8 @@ fn targets_service(matches: &ArgMatches, user: Option<u32>) -> bool {
     }
     let path = |id| leaf.try_get_one::<PathBuf>(id).ok();
     let has_no_target = path("config") == Some(None) && path("data_dir").flatten().is_none();
-    // A file of somebody else's is root's business: the service may not read it, or write beside it.
+    // Stay root for other users' files: the service may be unable to read them or write next to
+    // them.
     let is_owned_by_service = |file: &PathBuf| {
         let checked_path = if name == "backup" {
             file.parent()
@@ -114,11 +118,11 @@ fn targets_service(matches: &ArgMatches, user: Option<u32>) -> bool {
         let owner = checked_path.and_then(|checked_path| fs::metadata(checked_path).ok());
         file.is_absolute() && user.is_some() && owner.map(|owner| owner.uid()) == user
     };
-    // A second node is none of the service's.
+    // `serve` starts a separate node.
     has_no_target && name != "serve" && path("file").flatten().is_none_or(is_owned_by_service)
 }
 
-/// The lines of a unit that matter here, if it runs as a user of its own.
+/// Returns the unit's lines that set `INHERITED_PROPERTIES`, or `None` if it runs as root.
 fn inherited_properties(unit: &str) -> Option<Vec<&str>> {
     let lines = unit.lines().map(str::trim);
     let named = lines.filter(|line| {
@@ -208,7 +212,7 @@ mod tests {
         assert!(inherited.contains(&"EnvironmentFile=-/etc/tidings/environment"));
         assert!(inherited.contains(&"LoadCredential=cluster.key:tidings.cluster.key"));
         assert!(inherited.iter().all(|line| !line.starts_with("Exec")));
-        // It would be handed over again and again.
+        // A unit that runs as root would re-execute forever.
         let root_unit = format!("{unit}\n[Service]\nUser=root\n");
         assert_eq!(inherited_properties(&root_unit), None);
     }

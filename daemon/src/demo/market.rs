@@ -1,9 +1,8 @@
-//! The simulated market of the demo, decided by its seed and the time alone.
+//! Deterministic simulated market for the demo.
 //!
-//! Prices, trades and holdings are functions of (seed, users, time), so a market that is started
-//! again goes on exactly where an uninterrupted one would stand: a restart of the demo shows no
-//! jump. Books open anew at midnight UTC; a market that starts during the day replays the trades
-//! since then.
+//! Prices, trades and holdings are pure functions of the seed, the users and the time, so a
+//! restarted market continues exactly where an uninterrupted one would be. Books reset at midnight
+//! UTC, and a market that starts during the day replays the trades since then.
 
 mod account;
 mod price;
@@ -15,73 +14,72 @@ pub(super) use self::price::is_share;
 use self::price::{INSTRUMENTS, Instrument, PriceSource};
 use crate::app::accounts::rfc3339;
 
-/// How often each user's portfolio is valued again when no trade does it sooner.
+/// Interval at which a portfolio is revalued when there are no trades.
 const REVALUE_INTERVAL_MS: u64 = 1_500;
 
-/// Trades older than this when a tick finds them change the books but are not announced, so a
-/// machine that slept does not wake to a burst of old news.
+/// Older trades update the books without being announced, which avoids a burst of stale events
+/// after the machine was suspended.
 const MAX_ANNOUNCE_AGE_MS: u64 = 60_000;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Something that happened in the market, with the body its event carries.
+/// A market event with its JSON payload.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MarketEvent {
-    /// A new price, for everybody who watches the symbol.
+    /// A new price for the subscribers of a symbol.
     Quote {
-        /// Names the room.
+        /// Symbol, which determines the room.
         symbol: &'static str,
         /// `{symbol, price, change, changePercent, volume, time}`.
         body: Value,
     },
-    /// What a user owns, valued at the present prices.
+    /// A user's holdings, valued at current prices.
     Portfolio {
-        /// Whose portfolio it is.
+        /// Owner of the portfolio.
         user: String,
         /// `{cash, total, dayChange, positions: [{symbol, quantity, price, value, change}]}`.
         body: Value,
     },
     /// An order was filled.
     TradeExecuted {
-        /// Whose order it was.
+        /// User who placed the order.
         user: String,
         /// `{tradeId, symbol, side, quantity, price, time}`.
         body: Value,
     },
-    /// An order was refused.
+    /// An order was rejected.
     TradeFailed {
-        /// Whose order it was.
+        /// User who placed the order.
         user: String,
         /// `{tradeId, symbol, side, quantity, reason, time}`.
         body: Value,
     },
 }
 
-/// The market and the books of its users.
+/// The simulated market and its users' accounts.
 #[derive(Debug)]
 pub struct Market {
-    /// Where every price comes from.
     prices: PriceSource,
-    /// The traders, in the order they were given.
+    /// One trader per user, in the given order.
     traders: Vec<SimulatedTrader>,
-    /// The last quoted step of each instrument, so that a price is told once.
+    /// Last quoted step of each instrument, so that each price is published once.
     last_quoted_steps: Vec<Option<u64>>,
-    /// The time of the last tick; `None` before the first, whose trades are all old news.
+    /// Time of the last tick. `None` before the first one, whose past trades are not announced.
     last_tick_ms: Option<u64>,
 }
 
-/// One user's account, and when it was last shown.
+/// A user's account and the time its portfolio was last published.
 #[derive(Debug)]
 struct SimulatedTrader {
     user: String,
     account: Account,
-    /// The day and the period last shown: a portfolio is due when either changes. Periods are
-    /// staggered between users.
+    /// Day and revaluation period of the last portfolio event. Another is due when either changes.
+    /// Periods are staggered between users.
     last_published: (u64, u64),
 }
 
 impl Market {
-    /// A market for these users. The same seed, users and times always give the same events.
+    /// Creates a market. The same seed, users and tick times always produce the same events.
     #[must_use]
     pub fn new(seed: u64, users: &[&str]) -> Self {
         let traders = users
@@ -97,16 +95,16 @@ impl Market {
         }
     }
 
-    /// Every symbol that is quoted.
+    /// Returns all quoted symbols.
     #[cfg(test)]
     pub(crate) fn symbols() -> impl Iterator<Item = &'static str> {
         INSTRUMENTS.iter().map(|instrument| instrument.symbol)
     }
 
-    /// What happened since the last tick; `now_ms` is Unix time in milliseconds.
+    /// Advances to `now_ms` (Unix milliseconds) and returns the events since the last tick.
     ///
-    /// Tick about four times a second. A clock that steps back a little is waited for; one that
-    /// steps back far starts the books of its day again.
+    /// Call this about four times a second. After a small backward clock step the market pauses
+    /// until time catches up; after a large one it rebuilds that day's books.
     pub fn tick(&mut self, now_ms: u64) -> Vec<MarketEvent> {
         match self.last_tick_ms {
             Some(last) if now_ms + MAX_ANNOUNCE_AGE_MS < last => self.reset(),
@@ -253,7 +251,8 @@ fn day_start(at_ms: u64) -> u64 {
     at_ms - at_ms % DAY_MS
 }
 
-/// Amounts are whole ten-thousandths inside, so that sums are exact, and decimal outside.
+/// Converts a fixed-point amount to a JSON number. Amounts are integer ten-thousandths internally,
+/// so that sums are exact.
 fn money(amount: i64) -> Value {
     (amount as f64 / price::PRICE_SCALE as f64).into()
 }

@@ -1,18 +1,18 @@
-//! The files of the demo page, built into the program.
+//! Static files of the demo page, embedded in the binary.
 
 use crate::http::{
     assets::{CSS, EmbeddedFile, HTML, SCRIPT, SVG, files, find},
     site::Page,
 };
 
-/// What the page may load and do: its own files and its own server, nothing else.
+/// Restricts the page to its own files and its own server.
 ///
-/// `'self'` covers the WebSocket of the same host too (CSP 3).
+/// `'self'` also covers WebSockets to the same host (CSP 3).
 const CONTENT_SECURITY_POLICY: &str = "default-src 'self'; base-uri 'none'; \
     form-action 'self'; frame-ancestors 'none'; object-src 'none'; \
     require-trusted-types-for 'script'";
 
-/// The page as it is served.
+/// The demo page with its content security policy.
 pub const PAGE: Page = Page {
     asset,
     csp: CONTENT_SECURITY_POLICY,
@@ -34,7 +34,7 @@ const FILES: &[EmbeddedFile] = files! {
     "/watchlist.js" => SCRIPT, "watchlist.js";
 };
 
-/// The content type and body of a file of the page, by the path of its URL.
+/// Returns the content type and body of the file at URL path `path`.
 #[must_use]
 pub fn asset(path: &str) -> Option<(&'static str, &'static [u8])> {
     let (_, kind, body) = find(FILES, path)?;

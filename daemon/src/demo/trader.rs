@@ -1,4 +1,5 @@
-//! The executor and the exchange behind the page's orders: programs of their own, as in earnest.
+//! Runs `tidings-trader` and its simulated exchange as child processes, to execute the demo's
+//! orders.
 
 use std::{
     fs, io,
@@ -29,16 +30,15 @@ use crate::{
 };
 
 const TRADER_PROGRAM: &str = "tidings-trader";
-/// Holds its settings, its orders and the number of its process.
+/// Subdirectory for the trader's configuration, journal and pid file.
 const TRADER_DIR: &str = "trader";
-/// From its end to its next start.
+/// Delay before the trader is restarted after it exits.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// How long a request may take.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Play money of each user.
+/// Initial balance of each user at the exchange.
 const STARTING_CASH: &str = "1000000";
 
-/// How the parts find and trust one another; made before any of them runs.
+/// Paths, address and secrets that connect the node and the trader, chosen before either starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraderSetup {
     program: PathBuf,
@@ -46,18 +46,18 @@ pub struct TraderSetup {
     listen: SocketAddr,
     api_key: String,
     hook_secret: String,
-    /// For its calls of the node.
+    /// API key with which the trader calls the node.
     pub node_api_key: Secret,
 }
 
 impl TraderSetup {
-    /// A plan, if the program stands beside this one or where the shell looks.
+    /// Creates a setup if `tidings-trader` is next to this executable or in `PATH`.
     pub fn new(data: &Path) -> Option<Self> {
         let beside = std::env::current_exe().ok()?.with_file_name(TRADER_PROGRAM);
         let path = std::env::var_os("PATH").unwrap_or_default();
         let others = std::env::split_paths(&path).map(|dir| dir.join(TRADER_PROGRAM));
         let program = [beside].into_iter().chain(others).find(|it| it.is_file())?;
-        // It is free now, and nobody else is told of it.
+        // Pick a free port. Another process is unlikely to take it before the trader binds it.
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?;
         Some(Self {
             program,
@@ -69,7 +69,8 @@ impl TraderSetup {
         })
     }
 
-    /// Takes the page's orders to the executor, also while that is started anew.
+    /// Returns the hook that forwards the page's orders to the trader. Its timeout outlasts a
+    /// restart.
     pub fn hook(&self) -> Hook {
         Hook {
             url: Url::new(format!("http://{}/hook", self.listen)),
@@ -80,7 +81,7 @@ impl TraderSetup {
         }
     }
 
-    /// The file with the number of the executor's process.
+    /// Returns the path of the trader's pid file.
     pub(super) fn pid_file(&self) -> PathBuf {
         self.dir.join("pid")
     }
@@ -112,17 +113,17 @@ impl TraderSetup {
     }
 }
 
-/// There as long as the program is: its number may be another's later.
+/// Deletes the pid file on drop, because the pid may be reused later.
 struct PidFile(PathBuf);
 
 impl Drop for PidFile {
     fn drop(&mut self) {
-        // There may be none yet.
+        // The file may not exist yet.
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// The programs, seen from the market.
+/// Handle through which the simulated market drives the exchange and the trader.
 pub(super) struct DemoTrader {
     setup: TraderSetup,
     client: Client<HttpConnector, Full<Bytes>>,
@@ -131,7 +132,8 @@ pub(super) struct DemoTrader {
 }
 
 impl DemoTrader {
-    /// Opens the exchange. What earlier ones knew is gone, so the executor begins anew, too.
+    /// Starts the exchange and writes the trader's configuration. Deletes the trader's old data,
+    /// since a new exchange knows none of its orders.
     pub(super) async fn start_exchange(
         setup: &TraderSetup,
         node: SocketAddr,
@@ -153,7 +155,7 @@ impl DemoTrader {
         if !address.starts_with("http://") {
             return Err(io::Error::other("the exchange does not open"));
         }
-        // The folder is its user's alone.
+        // The file contains secrets, but only this user can access the data directory.
         let settings = setup.config_toml(node, address, users);
         fs::write(setup.dir.join("trader.toml"), settings)?;
         Ok(Self {
@@ -164,7 +166,7 @@ impl DemoTrader {
         })
     }
 
-    /// Runs the executor, and starts it anew whenever it ends, as systemd would.
+    /// Runs the trader and restarts it whenever it exits, as systemd would.
     pub(super) async fn supervise(setup: TraderSetup) {
         let pid_file = PidFile(setup.pid_file());
         loop {
@@ -174,7 +176,7 @@ impl DemoTrader {
             match command.stdout(Stdio::null()).spawn() {
                 Ok(mut process) => {
                     let pid = process.id().unwrap_or_default();
-                    // Only whoever wants to end it misses the number.
+                    // The pid file is only a convenience for killing the trader by hand.
                     let _ = fs::write(&pid_file.0, pid.to_string());
                     let ended = process.wait().await;
                     tracing::warn!(?ended, "the executor has ended, and is started again");
@@ -185,21 +187,21 @@ impl DemoTrader {
         }
     }
 
-    /// Ready once orders are taken.
+    /// Waits until the trader accepts connections.
     pub(super) async fn wait_until_ready(&self) {
         while TcpStream::connect(self.setup.listen).await.is_err() {
             sleep(REQUEST_TIMEOUT / 20).await;
         }
     }
 
-    /// Has a share cost as much at the exchange.
+    /// Sets the price of `symbol` at the exchange.
     pub(super) async fn new_price(&self, symbol: &str, price: &Value) {
         let url = format!("{}/exchange/prices/{symbol}", self.exchange_url);
         self.send(Method::PUT, url, &json!({ "price": price }))
             .await;
     }
 
-    /// Orders at any price; buys, unless the order says otherwise.
+    /// Places a market order. The side defaults to buy.
     pub(super) async fn place_market_order(&self, user: &str, id: &str, order: &Value) {
         let request = json!({
             "id": id,
@@ -212,7 +214,7 @@ impl DemoTrader {
         self.send(Method::POST, url, &request).await;
     }
 
-    /// Asks; what is not done now makes no difference to a market.
+    /// Sends a request, ignoring failures: a lost update does not matter in a simulation.
     async fn send(&self, method: Method, url: String, body: &Value) {
         let request = Request::builder()
             .method(method)
@@ -222,7 +224,7 @@ impl DemoTrader {
         let Ok(request) = request else { return };
         let response = async {
             if let Ok(response) = self.client.request(request).await {
-                // A connection whose answer was read can be used again.
+                // Drain the body, so that the connection can be reused.
                 let _ = response.into_body().collect().await;
             }
         };

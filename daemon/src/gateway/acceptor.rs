@@ -1,8 +1,9 @@
-//! Accepts clients and hands each to the shard that has the fewest, or to one that serves a backend's link.
+//! Accepts TCP connections and hands each to the least loaded shard, preferring shards that serve a
+//! linked server.
 //!
-//! A thread of its own, not a task: streams go to their shard as the kernel gives them, registered
-//! with no other runtime first; and in an avalanche the kernel's queue is emptied each millisecond, however
-//! busy the shards are.
+//! The acceptor is a dedicated thread rather than a task. Streams reach their shard without being
+//! registered with another runtime first, and during a reconnect storm the kernel's backlog is
+//! emptied every millisecond, however busy the shards are.
 
 use std::{
     collections::VecDeque,
@@ -27,36 +28,38 @@ use crate::{
     shard::command::{Command, Ingress, ShardHandle},
 };
 
-/// How soon a shard whose mailbox was full is tried again.
+/// Delay before retrying a shard whose mailbox was full.
 const MAILBOX_RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// How long the next clients gather after several have come at once. To wake this thread and a shard's for each of
-/// a crowd costs more than to accept it. One who comes alone waits for nothing.
+/// Pause after accepting several clients at once, so that the next ones arrive as a batch. Waking
+/// this thread and a shard for each client costs more than accepting it. A single client is not
+/// delayed.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 
-/// How long nothing is accepted after the system refused.
+/// Backoff after `accept` fails.
 const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
-/// So many more clients a shard may have if its thread serves a link: there, a backend's answer wakes
-/// no other thread, which takes longer than all that the node does for it.
+/// Number of extra clients that a shard may have if its thread serves a link. On that shard, a
+/// linked server's reply needs no cross-thread wakeup, which would cost more than all other
+/// processing.
 const LINK_AFFINITY_BONUS: isize = 64;
 
-/// Streams accepted before the shards get theirs.
+/// Maximum number of streams accepted before they are dispatched to shards.
 const MAX_ACCEPT_BATCH: usize = 256;
 
-/// What accepts from one listener.
+/// State of the thread that accepts from one listener.
 struct Acceptor {
     node: Arc<Node>,
     listener: TcpListener,
-    /// Readable once the node closes.
+    /// An eventfd that becomes readable when the node shuts down.
     closed: OwnedFd,
-    /// Streams that may be open on the node.
+    /// Maximum number of open streams on the node.
     limit: usize,
-    /// Streams that no shard had room for; bounded by `limit`.
+    /// Accepted streams that have not been handed to a shard yet. Bounded by `limit`.
     pending: VecDeque<(TcpStream, SocketAddr)>,
 }
 
-/// Starts accepting; `tasks` has the task that ends it when `stop` is cancelled.
+/// Starts the acceptor thread, and adds a task to `tasks` that stops it when `stop` is cancelled.
 pub(super) fn start(
     node: Arc<Node>,
     listener: TcpListener,
@@ -64,7 +67,7 @@ pub(super) fn start(
     stop: CancellationToken,
 ) -> io::Result<()> {
     listener.set_nonblocking(true)?;
-    // Linux lets accepted streams inherit it.
+    // On Linux, accepted streams inherit this option.
     socket2::SockRef::from(&listener).set_tcp_nodelay(true)?;
     let limit = client_fd_limit();
     preallocate_fd_table(&listener, limit);
@@ -82,20 +85,22 @@ pub(super) fn start(
         .spawn(move || acceptor.run())?;
     tasks.spawn(async move {
         stop.cancelled().await;
-        // An eventfd takes its first write.
+        // The first write to an eventfd cannot fail.
         let _ = rustix::io::write(&close, &1_u64.to_ne_bytes());
     });
     Ok(())
 }
 
-/// Makes the process's table of files as large as it may get. The kernel doubles it when it is full,
-/// and then waits for all processors to have looked away: ten milliseconds and more each time, in
-/// the middle of an avalanche, in which its queue of clients runs over.
+/// Grows the process's file descriptor table up front.
+///
+/// The kernel doubles the table when it is full, and then waits for all CPUs to stop using the old
+/// one. That takes 10 ms or more each time, which is enough to overflow the listen backlog during a
+/// reconnect storm.
 fn preallocate_fd_table(listener: &TcpListener, limit: usize) {
-    /// Beyond it the table would take more than half a megabyte for files that may never come.
+    /// A larger table would use more than half a megabyte for descriptors that may never be needed.
     const MAX_PREALLOCATED_FDS: usize = 64 << 10;
     let number = limit.min(MAX_PREALLOCATED_FDS) as i32;
-    // Without it the table grows as it is needed.
+    // If this fails, the table grows on demand.
     let _ = fcntl_dupfd_cloexec(listener, number);
 }
 
@@ -110,13 +115,13 @@ impl Acceptor {
         }
     }
 
-    /// Accepts those who are there, and tells how many.
+    /// Accepts up to `MAX_ACCEPT_BATCH` pending connections and returns their number.
     fn accept_batch(&mut self) -> usize {
         for accepted_count in 0..MAX_ACCEPT_BATCH {
             match accept(&self.listener) {
                 Ok(accepted) => self.enqueue(accepted),
                 Err(Errno::AGAIN) => return accepted_count,
-                // The peer has gone again.
+                // The peer disconnected before it was accepted, or the call was interrupted.
                 Err(Errno::CONNABORTED | Errno::INTR) => {}
                 Err(error) => {
                     tracing::warn!(error = %io::Error::from(error), "cannot accept a connection");
@@ -128,7 +133,8 @@ impl Acceptor {
         MAX_ACCEPT_BATCH
     }
 
-    /// Waits for a client, or for room; false when the node closes.
+    /// Waits for a new connection, or until it is time to retry a full mailbox. Returns `false` on
+    /// shutdown.
     fn wait(&self) -> bool {
         let mut fds = [
             PollFd::new(&self.listener, PollFlags::IN),
@@ -140,7 +146,8 @@ impl Acceptor {
         polled.is_err() || fds[1].revents().is_empty()
     }
 
-    /// With no file to spare the node could not even answer; the peer sees an end.
+    /// Queues a stream for dispatch. At the descriptor limit the node could not even send an error,
+    /// so the stream is closed.
     fn enqueue(&mut self, accepted: (TcpStream, SocketAddr)) {
         let open: usize = self.node.shards.iter().map(ShardHandle::open_streams).sum();
         if open + self.pending.len() < self.limit {
@@ -154,7 +161,8 @@ impl Acceptor {
             let Some(shard) = shards.iter().min_by_key(|shard| load_score(shard)) else {
                 return;
             };
-            // Counted here, as a whole burst is handed over before a shard has looked at any of it.
+            // Count the stream here, because a whole burst is dispatched before the shard sees any
+            // of it.
             shard.metrics.streams.fetch_add(1, Ordering::Relaxed);
             let accept = Command::Accept(stream, peer, Ingress::Tcp);
             let sent = shard.mailbox.try_send(accept);
@@ -168,7 +176,7 @@ impl Acceptor {
     }
 }
 
-/// How much speaks against a shard for the next client.
+/// Returns a shard's load for balancing. The next client goes to the shard with the lowest score.
 fn load_score(shard: &ShardHandle) -> isize {
     let bonus = match shard.metrics.links.load(Ordering::Relaxed) {
         0 => 0,
@@ -177,7 +185,7 @@ fn load_score(shard: &ShardHandle) -> isize {
     shard.open_streams().cast_signed() - bonus
 }
 
-/// One client; its stream does not block.
+/// Accepts one connection as a non-blocking stream.
 fn accept(listener: &TcpListener) -> Result<(TcpStream, SocketAddr), Errno> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let (stream, peer) = acceptfrom_with(listener, flags)?;

@@ -1,4 +1,4 @@
-//! What makes a node one of several: the cluster's settings, and a number for each boot.
+//! Cluster settings of a node, and the generation number of each boot.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tidings_storage::{Store, StoreError};
 use super::StartError;
 use crate::{clock::now_ms, config::Config};
 
-/// What makes the node one of several, if it is to be.
+/// Builds the cluster configuration. Returns `None` for a standalone node.
 pub(super) async fn settings(
     config: &Config,
     store: &Store,
@@ -44,22 +44,23 @@ pub(super) async fn settings(
     }))
 }
 
-/// Whether the stored roster names another node, now or formerly. An unreadable roster does not:
-/// the node then starts as a new one.
+/// Returns whether the stored roster lists, or ever listed, another node. An unreadable roster
+/// counts as `false`, so the node starts as a new one.
 async fn has_had_peers(store: &Store) -> bool {
     let stored = store.roster().await.ok().flatten();
     let membership = stored.and_then(|bytes| rows::decode_membership(&bytes).ok());
     membership.is_some_and(|membership| membership.has_had_peers())
 }
 
-/// How long a room without members is still forwarded: a client that comes right back costs the
-/// peers nothing.
+/// Time for which peers keep forwarding a room after its last local member leaves, so that a quick
+/// reconnect costs them nothing.
 const INTEREST_LINGER: Duration = Duration::from_secs(10);
 
-/// Where the store keeps the last boot's number.
+/// Store key of the last boot's generation.
 const GENERATION_KEY: &str = "generation";
 
-/// A number for this boot, higher than that of every earlier one whatever the clock says.
+/// Persists and returns a generation for this boot. It is higher than all earlier ones, even if the
+/// clock went backwards.
 pub(super) async fn next_generation(store: &Store) -> Result<u64, StoreError> {
     let last = store.meta(GENERATION_KEY).await?;
     let last = last.and_then(|bytes| bytes.try_into().ok());

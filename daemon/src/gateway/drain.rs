@@ -1,4 +1,4 @@
-//! The end of a node: clients move away, what was taken is finished, and everything is written.
+//! Graceful shutdown: moves clients away, finishes accepted work, and persists all state.
 
 use std::time::Duration;
 
@@ -17,23 +17,23 @@ use crate::{
     shard::{command::Command, context::Phase},
 };
 
-/// How a drain went.
+/// The steps of a drain that completed before the deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DrainReport {
-    /// All clients were told to move.
+    /// All clients were told to reconnect elsewhere.
     pub clients_moved: bool,
-    /// All work that was taken was finished.
+    /// All accepted work was finished.
     pub tasks_finished: bool,
-    /// The log of recoverable rooms was handed over and stored.
+    /// The history of recoverable rooms was handed over and persisted.
     pub history_handed_over: bool,
     /// A peer has this node's sessions, users and keys, or there was none to wait for.
     pub state_replicated: bool,
-    /// The store was closed.
+    /// The store was closed cleanly.
     pub store_closed: bool,
 }
 
 impl DrainReport {
-    /// Whether nothing was cut.
+    /// Returns whether every step completed.
     pub fn is_clean(self) -> bool {
         self.clients_moved
             && self.tasks_finished
@@ -44,8 +44,10 @@ impl DrainReport {
 }
 
 impl Gateway {
-    /// Drains: clients are moved away, emits in flight are finished, everything is written. Says
-    /// what was cut when the deadline came first. A store that does not work is not waited for.
+    /// Drains the node: moves clients away, finishes in-flight emits, and persists all state.
+    ///
+    /// Returns which steps completed before the deadline. Does not wait for a store that has
+    /// failed.
     pub async fn drain(self) -> DrainReport {
         let Self {
             node,
@@ -77,7 +79,7 @@ impl Gateway {
             timeout(HOOK_DRAIN_TIMEOUT, node.hooks.wait_idle()),
         )
         .await;
-        // From here on emits are refused; those that were taken are still committed and fed.
+        // New emits are rejected from here on. Accepted ones are still committed and delivered.
         node.advance_phase(Phase::Closed);
         stop.cancel();
         tasks.close();
@@ -89,7 +91,7 @@ impl Gateway {
         }
         let history_closed =
             timeout_at(deadline, close_history(&node, &store, feed, deadline)).await;
-        // The peers had until now to ask for what they lack.
+        // Peers have had until now to pull any state that they lack.
         let state_replicated = state.await.unwrap_or(false);
         if let Some(cluster) = &cluster {
             cluster.stop().await;
@@ -99,7 +101,8 @@ impl Gateway {
             tracing::error!(%error, "the store did not close cleanly");
         }
         drop(node);
-        // The shards end with the last handle to their mailboxes, which is the process's end.
+        // A shard stops when the last handle to its mailbox is dropped, which happens at process
+        // exit.
         drop(shards);
         DrainReport {
             clients_moved: moved.is_ok(),
@@ -111,15 +114,15 @@ impl Gateway {
     }
 }
 
-/// How long an application may take for what clients have sent before they moved.
+/// Time that hooks get to process the events that clients sent before they moved.
 const HOOK_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a node may take that ends because its store does not work, once its clients were told to
-/// move: nothing is left to be written, and nobody is let in before the next start.
+/// Time allowed for shutdown, after clients were told to move, when the store has failed. It is
+/// short because nothing can be written, and no client can connect until the restart.
 const STORE_LOST_DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Hands the slots over to the other nodes, then stores and feeds what was appended here. Returns
-/// whether nothing is lost if this node never comes back to the nodes that remain.
+/// Hands the slots over to other nodes, then persists and delivers the events appended here.
+/// Returns whether the remaining nodes lose nothing if this one never comes back.
 async fn close_history(
     node: &Node,
     store: &Store,
@@ -130,10 +133,10 @@ async fn close_history(
     let is_handed_over = log_handover(&history.hand_over(handover_timeout(deadline)).await);
     tokio::select! {
         () = history.close() => {}
-        // It would try for ever.
+        // With an unresponsive store, closing would retry forever.
         () = store.wait_until_unavailable() => return false,
     }
-    // It has ended by itself, or panicked, which was said.
+    // The feed has ended normally, or its panic has already been logged.
     let _ = feed.await;
     is_handed_over
 }

@@ -1,4 +1,4 @@
-//! Recoverable rooms in a node that starts: what the store has of them, and what runs them.
+//! Startup of recoverable rooms: loads their stored state and starts the history driver.
 
 use std::{
     collections::BTreeMap, os::unix::fs::MetadataExt, path::Path, sync::Arc, time::Duration,
@@ -19,14 +19,14 @@ use crate::{
     reloadable::Reloadable,
 };
 
-/// Recoverable rooms that run.
+/// The running history, and its stream of events.
 pub(super) struct RunningHistory {
     pub(super) history: History,
-    /// For the shards.
+    /// Events to feed to the shards.
     pub(super) events: mpsc::Receiver<HistoryEvent>,
 }
 
-/// Starts recoverable rooms on what the store has; alone, or with the nodes of a cluster.
+/// Starts the history from the stored state, standalone or as part of `cluster`.
 pub(super) async fn start(
     config: &Config,
     channels: Reloadable<BTreeMap<String, Channel>>,
@@ -42,7 +42,8 @@ pub(super) async fn start(
         unclean,
     } = load(store, report).await?;
     let previous_boot = swap_meta(store, BOOT_KEY, boot).await?;
-    // A copy of a store that was in use lacks its latest writes, like one after a power cut.
+    // A copy of a store that was in use lacks its latest writes, just like a store after a power
+    // failure.
     let is_copy = is_copy(store, &config.node.store_dir()).await?;
     let unclean_shutdown = unclean || (is_copy && !report.clean_stop);
     let disk = StoreAdapter::new(store.clone(), unclean_shutdown);
@@ -73,8 +74,8 @@ pub(super) async fn start(
     Ok(RunningHistory { history, events })
 }
 
-/// Waits until the node is a voter, if it is about to become one. An orchestrator stops the next old
-/// node as soon as this one is ready, and must not outrun the roster.
+/// Waits until the node is a voter, if it is about to become one. An orchestrator stops the next
+/// old node as soon as this one is ready, and must not outrun the roster.
 pub(super) async fn await_promotion(history: &History) {
     if timeout(PROMOTION_TIMEOUT, history.joined()).await.is_err() {
         tracing::warn!("this node serves clients before it counts towards the quorum");
@@ -84,11 +85,11 @@ pub(super) async fn await_promotion(history: &History) {
 /// Longest wait for a promotion. It normally takes about a second.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keys of the store for the last boot, and for the inode that its directory had then.
+/// Store keys of the previous boot, and of the inode that the store's directory had then.
 const BOOT_KEY: &str = "history_boot";
 const INODE_KEY: &str = "history_inode";
 
-/// Stores a number, and returns the one that it replaces.
+/// Stores a number under `key` and returns the previous value.
 async fn swap_meta(
     store: &Store,
     key: &'static str,
@@ -99,7 +100,7 @@ async fn swap_meta(
     Ok(last.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))))
 }
 
-/// Whether the store's directory is another one than at the last start.
+/// Returns whether the store's directory has a different inode than at the last start.
 async fn is_copy(store: &Store, dir: &Path) -> Result<bool, StoreError> {
     let Ok(inode) = dir.metadata().map(|metadata| metadata.ino()) else {
         return Ok(false);
@@ -108,15 +109,16 @@ async fn is_copy(store: &Store, dir: &Path) -> Result<bool, StoreError> {
     Ok(last.is_some_and(|last| last != inode))
 }
 
-/// The store is clean again once the log says of itself what may be missing.
+/// Clears the store's unclean flag once the history has recorded which events may be missing.
 async fn clear_unclean_flag(history: History, disk: Arc<StoreAdapter>) {
     history.startup_flushed().await;
     disk.set_suspect_marked();
 }
 
-/// What is kept of each room: what its channel says, else what is said for all.
+/// Returns a lookup of each room's retention limits: those of its channel, or else the global
+/// defaults.
 fn room_limits(config: &Config, channels: Reloadable<BTreeMap<String, Channel>>) -> RoomLimitsFn {
-    // A client that vanished is noticed after a ping and its timeout.
+    // A vanished client is only detected after a ping interval plus the ping timeout.
     let detection_delay = config.engine.ping_interval + config.engine.ping_timeout;
     let recovery = config.recovery.clone();
     let limits_for = move |retention: Retention| RoomLimits {
@@ -139,5 +141,5 @@ fn room_limits(config: &Config, channels: Reloadable<BTreeMap<String, Channel>>)
     })
 }
 
-/// Rooms of a slot whose trimming is remembered one by one.
+/// Maximum number of rooms per slot whose trim positions are tracked individually.
 const MAX_TRIM_MARKS: usize = 10_000;

@@ -1,4 +1,4 @@
-//! Where a node listens, and how others on its machine come to know.
+//! Binding of listeners, and the file that tells local programs the bound addresses.
 
 use std::{fs, io, net::SocketAddr, path::Path};
 
@@ -8,10 +8,10 @@ use tokio::net::{TcpListener, TcpSocket};
 use super::StartError;
 use crate::files::ignore_not_found;
 
-/// Connections that the kernel holds until they are accepted: an avalanche of reconnects.
+/// Size of the kernel's accept queue. Large enough to absorb a reconnect storm.
 pub(crate) const LISTEN_BACKLOG: u32 = 4096;
 
-/// Binds a listener; `key` names it in errors.
+/// Binds a TCP listener. `key` is the setting to name in errors.
 pub async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
     let error = |source| StartError::Bind {
         key,
@@ -28,45 +28,47 @@ pub async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener,
     socket.listen(LISTEN_BACKLOG).map_err(error)
 }
 
-/// The file in the data folder that says so, for whoever started the node on port 0.
+/// File in the data directory that lists the bound addresses, which matters when a port is
+/// configured as 0.
 const ADDRESSES_FILE: &str = "listening.json";
 
-/// The addresses that are in use.
+/// The addresses that a running node is bound to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenAddresses {
-    /// For clients.
+    /// Public listener, for clients.
     pub public: SocketAddr,
-    /// For backends and operators.
+    /// Private listener, for backends and operators.
     pub private: SocketAddr,
-    /// For programs that emit through Redis.
+    /// Redis protocol listener, for Socket.IO emitters.
     #[serde(default)]
     pub redis: Option<SocketAddr>,
-    /// For clients that speak WebTransport, over UDP.
+    /// UDP address for WebTransport clients.
     #[serde(default)]
     pub quic: Option<SocketAddr>,
-    /// Where other nodes reach it, over UDP.
+    /// UDP address for other nodes of the cluster.
     pub cluster: Option<SocketAddr>,
-    /// Those, by name, of the sockets that systemd has opened, whatever the settings say.
+    /// Names of the listeners that came from systemd socket activation, overriding the settings.
     #[serde(default)]
     #[serde(rename = "handed")]
     pub socket_activated: Vec<String>,
 }
 
 impl ListenAddresses {
-    /// Writes it into the data folder, as a whole.
+    /// Writes the addresses to the data directory atomically.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let partial = data_dir.join(format!("{ADDRESSES_FILE}.new"));
         fs::write(&partial, serde_json::to_string(self)?)?;
         fs::rename(partial, data_dir.join(ADDRESSES_FILE))
     }
 
-    /// What the node that runs has written; `None` before it listens.
+    /// Reads the addresses that a running node has written. Returns `None` if it is not listening
+    /// yet.
     pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
         let text = ignore_not_found(fs::read(data_dir.join(ADDRESSES_FILE)))?;
         Ok(text.map(|it| serde_json::from_slice(&it)).transpose()?)
     }
 
-    /// Takes away what an earlier run has written.
+    /// Removes the file left by an earlier run.
     pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
         ignore_not_found(fs::remove_file(data_dir.join(ADDRESSES_FILE))).map(drop)
     }

@@ -1,4 +1,4 @@
-//! What follows from the configuration alone.
+//! Derives the settings of each component from the configuration.
 
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ use crate::{
     },
 };
 
-/// Open files kept for everything that is not a client.
+/// Number of file descriptors reserved for everything other than clients.
 pub(crate) const RESERVED_FILES: u64 = 256;
 
-/// The registry keeps a bit for each shard.
+/// Maximum number of shards. The room registry stores them as a 64-bit mask.
 const MAX_SHARDS: usize = 64;
 
-/// The way to each shard, and the mailbox that is its own.
+/// Creates a handle for each shard, and the receiving end of its mailbox.
 pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver<Command>>) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let count = if config.node.shards == 0 {
@@ -60,7 +60,7 @@ pub(super) fn shards(config: &Config) -> (Arc<[ShardHandle]>, Vec<mpsc::Receiver
     (shards.into(), mailboxes)
 }
 
-/// What the shards of a node go by.
+/// Returns the settings that all shards share.
 pub(super) fn shard_settings(config: &Config) -> ShardSettings {
     ShardSettings {
         name: config.node.name.clone(),
@@ -76,7 +76,7 @@ pub(super) fn shard_settings(config: &Config) -> ShardSettings {
     }
 }
 
-/// Transports that clients who poll may change over to.
+/// Returns the transports that polling clients may upgrade to.
 fn upgrades(config: &Config) -> Vec<&'static str> {
     let offered = [
         ("websocket", config.engine.transports.websocket),
@@ -86,7 +86,7 @@ fn upgrades(config: &Config) -> Vec<&'static str> {
     offered.map(|(name, _)| name).collect()
 }
 
-/// What its public listener goes by.
+/// Returns the settings of the public listener.
 pub(super) fn public_settings(
     config: &Config,
     test_options: TestOptions,
@@ -99,7 +99,7 @@ pub(super) fn public_settings(
     }
 }
 
-/// Whom a node with this configuration lets in.
+/// Returns the access policy of the public listener.
 pub(crate) fn access_policy(config: &Config) -> AccessPolicy {
     let origins = config
         .http
@@ -123,7 +123,7 @@ pub(crate) fn access_policy(config: &Config) -> AccessPolicy {
     }
 }
 
-/// The rules that go by a configuration's limits.
+/// Returns the rate limit rules from the `[limits]` section.
 pub(crate) fn limit_rules(config: &Config) -> LimitRules {
     let limits = &config.limits;
     LimitRules {
@@ -136,7 +136,7 @@ pub(crate) fn limit_rules(config: &Config) -> LimitRules {
     }
 }
 
-/// What clients of linked backends are held to.
+/// Returns the limits for clients of linked servers.
 pub(super) fn linked_server_rules(config: &Config) -> linked_servers::LinkSettings {
     linked_servers::LinkSettings {
         wait_timeout: config.link.patience,
@@ -145,18 +145,18 @@ pub(super) fn linked_server_rules(config: &Config) -> linked_servers::LinkSettin
     }
 }
 
-/// How many files this process may have open.
+/// Returns the process's limit on open files.
 pub fn file_limit() -> u64 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     limit.current.unwrap_or(u64::MAX)
 }
 
-/// Files that clients may have open.
+/// Returns the number of file descriptors available for clients.
 pub(crate) fn client_fd_limit() -> usize {
     file_limit().saturating_sub(RESERVED_FILES) as usize
 }
 
-/// The MongoDB that a configuration names. Waits for nothing.
+/// Creates the MongoDB client, if one is configured. Does not wait for a connection.
 pub fn open_mongo(config: &Config) -> Result<Option<Mongo>, StartError> {
     let mongodb = &config.mongodb;
     let open = |uri: &Secret| {
@@ -170,7 +170,8 @@ pub fn open_mongo(config: &Config) -> Result<Option<Mongo>, StartError> {
     opened.map_err(|error| StartError::Application(format!("mongodb.uri: {error}")))
 }
 
-/// The logins that an application keeps in MongoDB, if they are shared and asked for.
+/// Creates the cache of sessions stored in MongoDB, if they are configured and authentication is
+/// enabled.
 pub(super) fn mongo_sessions(
     config: &Config,
     mongo: Option<&Mongo>,

@@ -1,4 +1,5 @@
-//! The control plane's standing tasks: jobs of shards, emits of handlers, housekeeping, counts.
+//! Long-running tasks of the control plane: shard jobs, handler emits, housekeeping and counter
+//! sync.
 
 use std::{
     sync::Arc,
@@ -20,31 +21,33 @@ use crate::{
     shard::command::Job,
 };
 
-/// Jobs of shards that are under way at once.
+/// Maximum number of shard jobs that run concurrently.
 const MAX_CONCURRENT_JOBS: usize = 1024;
 
-/// How often changed counters are written.
+/// Interval at which changed rate limit counters are persisted.
 const COUNTER_SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often the peers are told how many clients there are.
+/// Interval at which the connection count is published to peers.
 const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the next run is told to expect this one's clients, while there are any.
+/// Interval at which the store is updated, while there are clients, so that the next run expects
+/// them to reconnect.
 const RECONNECT_ALLOWANCE_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often the peers are told of counts that have not changed, if it is time for that.
+/// Interval at which unchanged counters are checked for being due to be resent to peers.
 const COUNTER_RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often expired rows are looked for.
+/// Interval between sweeps for expired rows.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// For how long at most: other housekeeping waits.
+/// Maximum duration of one sweep, during which other housekeeping waits.
 const MAX_SWEEP_DURATION: Duration = Duration::from_secs(1);
 
-/// Rows that one call removes at most: whoever calls meanwhile waits for about a millisecond.
+/// Maximum number of rows removed per storage call, which delays other calls by about a
+/// millisecond.
 const SWEEP_BATCH_ROWS: usize = 500;
 
-/// The control plane's side of the shards' jobs.
+/// Runs the jobs that shards send to the control plane.
 pub(super) async fn run_jobs(mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
     let jobs = TaskTracker::new();
     let permits = Arc::new(tokio::sync::Semaphore::new(MAX_CONCURRENT_JOBS));
@@ -52,7 +55,7 @@ pub(super) async fn run_jobs(mut queue: mpsc::Receiver<Job>, stop: CancellationT
         let Ok(permit) = permits.clone().acquire_owned().await else {
             break;
         };
-        // Both are cancel-safe.
+        // Both branches are cancel-safe.
         let job = tokio::select! {
             biased;
             job = queue.recv() => job,
@@ -68,14 +71,14 @@ pub(super) async fn run_jobs(mut queue: mpsc::Receiver<Job>, stop: CancellationT
     jobs.wait().await;
 }
 
-/// Handlers' emits, in order.
+/// Publishes the emits of handlers, in order.
 pub(super) async fn run_emits(
     node: Arc<Node>,
     mut queue: mpsc::Receiver<EmitRequest>,
     stop: CancellationToken,
 ) {
     loop {
-        // Both are cancel-safe.
+        // Both branches are cancel-safe.
         let request = tokio::select! {
             biased;
             request = queue.recv() => request,
@@ -88,7 +91,7 @@ pub(super) async fn run_emits(
     }
 }
 
-/// Writes counters behind, removes what has expired.
+/// Periodically persists counters, reports load, and removes expired rows.
 pub(super) async fn run_housekeeping(
     node: Arc<Node>,
     limits: Limits,
@@ -100,7 +103,7 @@ pub(super) async fn run_housekeeping(
     let mut load = aligned_timer::aligned_interval(LOAD_REPORT_INTERVAL);
     let mut allowance_saved_at: Option<Instant> = None;
     loop {
-        // All are cancel-safe: a tick that is not taken is due at the next turn.
+        // All branches are cancel-safe: a missed tick fires on the next iteration.
         tokio::select! {
             () = stop.cancelled() => return,
             _ = counters.tick() => {
@@ -131,7 +134,7 @@ pub(super) async fn run_housekeeping(
     }
 }
 
-/// Removes what has expired, a little at a time: others' calls come in between.
+/// Removes expired rows in small batches, so that other storage calls can run in between.
 async fn remove_expired(store: &Store, stop: &CancellationToken) -> Result<(), StoreError> {
     let started = Instant::now();
     while store.sweep(now_ms(), SWEEP_BATCH_ROWS).await?.has_more {
@@ -142,7 +145,8 @@ async fn remove_expired(store: &Store, stop: &CancellationToken) -> Result<(), S
     Ok(())
 }
 
-/// Tells owners of records what they could not be told at once, which may take them seconds.
+/// Periodically retries updates of recovery records that did not reach their owners. Runs as its
+/// own task, since a retry can take seconds.
 pub(super) async fn retry_record_updates(node: Arc<Node>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
@@ -150,7 +154,7 @@ pub(super) async fn retry_record_updates(node: Arc<Node>) {
     }
 }
 
-/// Tells the other nodes what this one counts, and sleeps while it counts nothing.
+/// Sends this node's rate limit counts to its peers. Sleeps while no count changes.
 pub(super) async fn sync_limit_counters(limits: Limits, cluster: Cluster, stop: CancellationToken) {
     limits.enable_sync();
     let mut resend = aligned_timer::aligned_interval(COUNTER_RESEND_INTERVAL);
@@ -163,7 +167,7 @@ pub(super) async fn sync_limit_counters(limits: Limits, cluster: Cluster, stop: 
             limits.wait_for_unsynced().await;
             tokio::time::sleep_until(next).await;
         };
-        // What was untold when this is dropped is told at once.
+        // If `due` is cancelled, unsent counts still go out at the top of the loop.
         tokio::select! {
             () = stop.cancelled() => return,
             () = due => {}

@@ -1,4 +1,4 @@
-//! Does what an application's answers ask for, in their order.
+//! Runs the actions in a hook's response, in order.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,15 +15,15 @@ use crate::{
     hub::{LocalNode, order::EmitOrder},
 };
 
-/// How long it may take until a client is in its rooms.
+/// Maximum time to wait for a client's room joins to take effect.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Where things are done.
+/// Runs hook actions on the local node.
 #[derive(Clone)]
 pub(super) struct ActionRunner(pub(super) Arc<LocalNode>);
 
 impl ActionRunner {
-    /// Does one thing after the other for the client that said this.
+    /// Runs `actions` one after another for the client that sent `payload`.
     pub(super) async fn run(
         &self,
         hook: &Hook,
@@ -49,7 +49,7 @@ impl ActionRunner {
                 (HookAction::Disconnect(close), Some(sender)) => {
                     sender.send(vec![Effect::Disconnect { close }]).await;
                 }
-                // The client is gone.
+                // The client has disconnected.
                 (_, None) => {}
             }
         }
@@ -87,7 +87,7 @@ impl ActionRunner {
     }
 }
 
-/// Ready once the client gets what is sent to the rooms.
+/// Joins `rooms`, and waits until the client receives their events.
 async fn join(sender: &EffectSender, rooms: Vec<String>) {
     let (done_tx, done_rx) = oneshot::channel();
     let rooms = rooms.into_iter();

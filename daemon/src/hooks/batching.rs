@@ -1,47 +1,48 @@
-//! PURE: how much an application is asked at once, and how long it may take for that.
+//! PURE: adaptive batch size and request timeouts for a hook.
 //!
-//! It may deal with the events of a request one after the other, and have fewer workers than there are
-//! requests. So a request has as many events as are answered soon, and its time grows with them and with
-//! what others take just now: what is slow only because many ask is waited for.
+//! An application may process the events of a request sequentially, and may have fewer workers than
+//! there are requests. Batches are therefore sized so that responses arrive quickly. The timeout
+//! grows with the batch size and with recent latency, so an application that is slow only because
+//! of load does not time out.
 
 use std::time::{Duration, Instant};
 
-/// Events in a request before it is known how long they take.
+/// Batch size before any latency has been measured.
 const INITIAL_BATCH_SIZE: usize = 4;
 
-/// The most.
+/// Maximum number of events in a request.
 const MAX_BATCH_SIZE: usize = 100;
 
-/// The part of the timeout in which a request is to be answered, so that few events wait for one another.
+/// The target latency is the timeout divided by this, so that few events wait for each other.
 const TARGET_LATENCY_DIVISOR: u32 = 6;
 
-/// Timeouts that a request of many events has at most.
+/// Maximum timeout of a large batch, as a multiple of the configured timeout.
 const MAX_TIMEOUT_FACTOR: u32 = 3;
 
-/// Without a full request for so long, what was learned from them does not count: the next many may come
-/// with other events.
+/// The batch size is reset after this long without a full batch, since the next burst may consist
+/// of slower events.
 const BATCH_SIZE_RESET_AFTER: Duration = Duration::from_secs(5);
 
-/// What is known of an application.
+/// Adapts the batch size and timeouts to a hook's measured latency.
 #[derive(Debug)]
 pub(super) struct AdaptiveBatching {
-    /// How long it may take for one event.
+    /// Configured timeout for a single event.
     timeout: Duration,
-    /// Events in the next request.
+    /// Maximum number of events in the next request.
     batch_size: usize,
-    /// When that was learned: only requests after it teach more.
+    /// Time of the last resize. Only requests sent after it can cause another.
     resized_at: Instant,
-    /// When a request was full.
+    /// Time at which a batch was last full.
     last_full_at: Instant,
-    /// What answers took lately.
+    /// Decaying maximum of recent response times.
     recent_latency: Duration,
-    /// When the last one came.
+    /// Time of the latest response.
     last_response_at: Instant,
-    /// Whether a request has had no answer since.
+    /// Whether a request has timed out or failed to connect since the latest response.
     is_unresponsive: bool,
 }
 
-/// A request that is under way.
+/// Send time and size of an in-flight request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InFlight {
     pub(super) sent_at: Instant,
@@ -61,7 +62,7 @@ impl AdaptiveBatching {
         }
     }
 
-    /// How many events the next request may have.
+    /// Returns the maximum number of events for the next request.
     pub(super) fn batch_size(&mut self, now: Instant) -> usize {
         if now.saturating_duration_since(self.last_full_at) > BATCH_SIZE_RESET_AFTER {
             self.batch_size = self.batch_size.min(INITIAL_BATCH_SIZE);
@@ -70,7 +71,8 @@ impl AdaptiveBatching {
         self.batch_size
     }
 
-    /// A request was answered.
+    /// Records a response. Shrinks the batch size if it was slow, and doubles it if a full batch
+    /// was fast.
     pub(super) fn on_response(&mut self, request: InFlight, now: Instant) {
         let latency = now.saturating_duration_since(request.sent_at);
         self.recent_latency = latency.max(self.recent_latency * 7 / 8);
@@ -91,7 +93,7 @@ impl AdaptiveBatching {
         }
     }
 
-    /// A request was not answered in time.
+    /// Records a timeout, and halves the batch size.
     pub(super) fn on_timeout(&mut self, request: InFlight, now: Instant) {
         self.is_unresponsive = true;
         if request.sent_at >= self.resized_at {
@@ -99,20 +101,20 @@ impl AdaptiveBatching {
         }
     }
 
-    /// How long a request may take.
+    /// Returns the timeout for a request with `events` events.
     pub(super) fn request_timeout(&self, events: usize) -> Duration {
         let more = u32::try_from(events.saturating_sub(1)).unwrap_or(u32::MAX);
         let longer = (self.timeout / 4).saturating_mul(more);
         self.timeout + longer.min(self.timeout * (MAX_TIMEOUT_FACTOR - 1)) + self.recent_latency
     }
 
-    /// The application cannot be reached.
+    /// Records that the application is unreachable.
     pub(super) fn on_transport_error(&mut self) {
         self.is_unresponsive = true;
     }
 
-    /// Whether an event has waited for too long to be sent. Unless the application is silent it may wait for
-    /// so many timeouts.
+    /// Returns whether an event has been queued for too long. It may wait for `timeouts` times the
+    /// timeout while the application is responsive, and for one timeout otherwise.
     pub(super) fn is_expired(&self, queued_at: Instant, timeouts: u32, now: Instant) -> bool {
         let within = |from: Instant, times: u32, more: Duration| {
             now.saturating_duration_since(from) < self.timeout * times + more
@@ -140,9 +142,9 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(3);
 
-    /// An application that needs so many ms for each event of a request, and some for the request, with so
-    /// many workers; many events come at once. Returns how many requests there were, how many of them
-    /// were late, and how long all took.
+    /// Simulates a burst of `events` against an application with `workers` workers that needs
+    /// `each` ms per event and `request` ms per request. Returns the number of requests, the number
+    /// that timed out, and the total time.
     fn simulate(
         events: usize,
         each: u64,
@@ -154,7 +156,7 @@ mod tests {
         let at = |ms: u64| start + Duration::from_millis(ms);
         let mut batching = AdaptiveBatching::new(TIMEOUT, start);
         let mut free: Vec<u64> = vec![0; workers];
-        // When a request is answered, the first to be the greatest.
+        // Min-heap by completion time.
         let mut in_flight = BinaryHeap::new();
         let (mut left, mut now, mut requests, mut timed_out) = (events, 0, 0, 0);
         while left > 0 || !in_flight.is_empty() {

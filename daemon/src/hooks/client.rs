@@ -1,4 +1,4 @@
-//! Sends requests, signed, and repeats them while that may help.
+//! HTTP client for hooks: signs requests, and retries transient failures with exponential backoff.
 
 use std::{error::Error, pin::pin, time::Duration};
 
@@ -24,24 +24,24 @@ use crate::{
     tls,
 };
 
-/// From a failure to the next try, at first and at most.
+/// Initial and maximum delay of the exponential backoff between retries.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// Far above any answer.
+/// Maximum size of a response body, far above any legitimate one.
 const MAX_RESPONSE_BYTES: usize = 10 << 20;
 
-/// Why there is no answer.
+/// Reason why a hook call produced no usable response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum HookError {
     #[error("no answer in time")]
     Timeout,
-    /// Nothing was sent.
+    /// The hook is overloaded, so the event was never sent.
     #[error("too much waits for it")]
     QueueFull,
     #[error("{reason}")]
     Transport {
         reason: String,
-        /// Whether a request may have reached it.
+        /// Whether the request may have reached the application.
         maybe_delivered: bool,
     },
     #[error("it answered {0}; redirects are not followed")]
@@ -52,7 +52,7 @@ pub(crate) enum HookError {
     InvalidResponse(ResponseError),
 }
 
-/// What the operator may have missed.
+/// Returns a hint at the likely misconfiguration behind an HTTP status.
 fn hint(status: &StatusCode) -> &'static str {
     match status.as_u16() {
         401 | 403 => ": is the secret the same on both sides?",
@@ -62,12 +62,12 @@ fn hint(status: &StatusCode) -> &'static str {
 }
 
 impl HookError {
-    /// Whether what was asked may be to blame.
+    /// Returns whether an event in the request may have caused the error.
     pub(super) fn may_be_caused_by_payload(&self) -> bool {
         matches!(self, Self::Status(_) | Self::InvalidResponse(_)) && !self.is_retryable()
     }
 
-    /// Whether the application certainly does not know what was asked.
+    /// Returns whether the request definitely did not reach the application.
     pub(super) fn is_undelivered(&self) -> bool {
         matches!(
             self,
@@ -79,7 +79,7 @@ impl HookError {
         )
     }
 
-    /// Whether the same request may be answered a little later.
+    /// Returns whether retrying the same request may succeed.
     fn is_retryable(&self) -> bool {
         match self {
             Self::Transport { .. } => true,
@@ -89,7 +89,7 @@ impl HookError {
     }
 }
 
-/// The way to one URL.
+/// HTTP client for one hook URL.
 pub(super) struct HookClient {
     client: Client<HttpsConnector<Dialer>, Full<Bytes>>,
     uri: Uri,
@@ -118,8 +118,10 @@ impl HookClient {
         })
     }
 
-    /// Sends a body until it is answered, or the time is over; returns the answers by their events' ids. A
-    /// request has as long as `patience` says, which may grow meanwhile.
+    /// Sends `body`, retrying with backoff until there is a response or the timeout expires.
+    /// Returns the responses by event id.
+    ///
+    /// `request_timeout` is re-evaluated while waiting, since it can grow.
     pub(super) async fn send_with_retry(
         &self,
         body: &Bytes,
@@ -180,7 +182,8 @@ impl HookClient {
     }
 }
 
-/// The outcome of a request, unless it takes longer than it may.
+/// Awaits `request` until `request_timeout` has elapsed, re-checking at the deadline whether the
+/// timeout has grown.
 async fn with_extending_timeout(
     request: impl Future<Output = Result<Bytes, HookError>>,
     started_at: Instant,
@@ -205,7 +208,7 @@ fn transport_error(error: &dyn Error, maybe_delivered: bool) -> HookError {
     }
 }
 
-/// An error and what led to it: the first alone says little.
+/// Formats an error with its chain of sources, since the outermost message alone is rarely useful.
 fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,10 +1,12 @@
-//! Who is connected, so that an application hears of each end, also of one that a crash brought.
+//! Tracks connected clients so that a hook learns of every disconnect, even one caused by a crash.
 //!
-//! A stay is written before the application hears of its beginning, and removed once the application has
-//! heard of its end. What a restart finds has ended, unless the client is back.
+//! A connection is persisted before its `connect` event is sent, and removed once its `disconnect`
+//! event has been received. Connections found at startup count as disconnected unless the client
+//! comes back.
 //!
-//! Beginnings and ends of one user's stays are told in an order that leaves the application with what is
-//! true: whoever tells of one keeps the lock until that waits in the queue.
+//! The connects and disconnects of one user must be reported in an order that leaves the
+//! application with the right state. Callers therefore hold the lock until the event is in the
+//! queue.
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -18,45 +20,47 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::{clock::now_ms, handler::SocketView, protocol::reason::Reason};
 
-/// How long a client may be away before its end is told.
+/// Time that a client has to reconnect before its disconnect is reported.
 const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 
-/// The same after a restart: clients come back within seconds of it, not all at once.
+/// Time that clients have to reconnect after a restart. Longer, since they return over several
+/// seconds.
 const RESTART_RECONNECT_GRACE: Duration = Duration::from_secs(10);
 
-/// From an attempt to tell of an end to the next. Longer than what an attempt takes, mostly; a second one
-/// has the id of the first.
+/// Delay between attempts to report a disconnect. Usually longer than an attempt takes; a retry has
+/// the same event id.
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// When to look again at an end whose user is just being let in by another connection.
+/// Delay before rechecking a disconnect whose user has another connection being admitted.
 const POSTPONE_DELAY: Duration = Duration::from_millis(200);
 
-/// Ends that may wait to be told.
+/// Maximum number of disconnects waiting to be reported.
 const MAX_PENDING_DISCONNECTS: usize = 100_000;
 
-/// Ends that one connection of their user brings forward.
+/// Maximum number of a user's disconnects that a new connection causes to be reported early.
 const MAX_EARLY_DISCONNECTS: usize = 100;
 
-/// How long an end is known that was told, and how many are: a node that was restarted asks within seconds.
+/// Time for which, and maximum number up to which, reported disconnects are remembered. A restarted
+/// node asks about them within seconds.
 const REPORTED_TTL: Duration = Duration::from_secs(120);
 const MAX_REPORTED: usize = 1000;
 
-/// Longer than any connection.
+/// Expiry of a persisted record, longer than any connection lasts.
 const RECORD_TTL_MS: u64 = 400 * 86_400_000;
 
-/// Who was there.
+/// The user and namespace of a socket. Persisted as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SocketIdentity {
     pub(super) user: Option<Arc<str>>,
     pub(super) namespace: Arc<str>,
-    /// The number of its beginning.
+    /// Sequence number of the socket's `connect` event.
     pub(super) seq: u64,
 }
 
-/// A user in a namespace.
+/// A namespace and a user id.
 pub(super) type UserKey = (Arc<str>, Arc<str>);
 
-/// A stay that has ended.
+/// A disconnect to report to the hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Disconnect {
     pub(super) socket: Arc<str>,
@@ -67,56 +71,56 @@ pub(super) struct Disconnect {
 #[derive(Default)]
 pub(super) struct ConnectionTracker {
     state: Mutex<TrackerState>,
-    /// Notified when there is something to write.
+    /// Notified when there are changes to persist.
     pub(super) needs_write: Notify,
-    /// Notified when a client has gone, or an end was told.
+    /// Notified when a client disconnects or a report completes.
     pub(super) disconnects_changed: Notify,
 }
 
 #[derive(Default)]
 pub(super) struct TrackerState {
     by_socket: HashMap<Arc<str>, TrackedConnection>,
-    /// When which ends are due.
+    /// Disconnected sockets, ordered by when their report is due.
     disconnects_by_due: BTreeSet<(Instant, Arc<str>)>,
     users: HashMap<UserKey, UserConnections>,
-    /// Ends that are being told.
+    /// Number of disconnects being reported.
     reporting: usize,
-    /// Ends that there was no room for.
+    /// Number of disconnects dropped because too many were pending.
     dropped: u64,
-    /// Ends that were told a short while ago, and the numbers of their beginnings: another node may have
-    /// an earlier stay of the same socket.
+    /// Recently reported disconnects, with the sequence numbers of their connects. Another node may
+    /// still hold an older record of the same socket.
     reported: VecDeque<(Instant, Arc<str>, u64)>,
     pending_writes: Vec<RowChange>,
     write_waiters: Vec<oneshot::Sender<()>>,
 }
 
-/// From when a client came until the application has heard of its end.
+/// A client's connection, tracked from its admission until its disconnect has been reported.
 pub(super) struct TrackedConnection {
     pub(super) identity: SocketIdentity,
-    /// Its connection; unknown after a restart.
+    /// Id of the Engine.IO connection. `None` if the record was restored after a restart.
     pub(super) connection: Option<Arc<str>>,
-    /// Whether the application knows the socket from before.
+    /// Whether the application already knows this socket from an earlier connection.
     pub(super) is_known_to_app: bool,
     pub(super) phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The application is being asked whether it may come in.
+    /// The hook has not yet decided whether the client may connect.
     Admitting,
     Connected,
     Disconnected {
-        /// When that is told.
+        /// Time at which the disconnect is to be reported.
         due_at: Instant,
         reason: &'static str,
-        /// Whether it cannot come back.
+        /// Whether the socket cannot be recovered.
         is_final: bool,
-        /// Whether the application is being told.
+        /// Whether a report is in flight.
         is_reporting: bool,
     },
 }
 
-/// How the stays of one user stand.
+/// One user's connections, grouped by phase.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct UserConnections {
     admitting: usize,
@@ -125,27 +129,27 @@ struct UserConnections {
     reporting: usize,
 }
 
-/// A stay that the store has.
+/// A connection record decoded from the store.
 pub(super) struct PersistedConnection<'a> {
-    /// The hook that it was kept for.
+    /// URL of the hook that the record belongs to.
     pub(super) url: &'a str,
     pub(super) socket: &'a str,
     pub(super) identity: SocketIdentity,
     row: &'a Row,
 }
 
-/// What is to be written, and who waits for it.
+/// Changes to persist, and the senders to notify once they are written.
 pub(super) type PendingWrites = (Vec<RowChange>, Vec<oneshot::Sender<()>>);
 
 impl SocketIdentity {
-    /// Whose stay it is.
+    /// Returns the namespace and user, or `None` for an anonymous socket.
     pub(super) fn user_key(&self) -> Option<UserKey> {
         Some((self.namespace.clone(), self.user.clone()?))
     }
 }
 
 impl ConnectionTracker {
-    /// A client has gone, perhaps for a moment.
+    /// Marks a client as disconnected. It may still reconnect before this is reported.
     pub(super) fn on_disconnect(&self, view: &SocketView<'_>, reason: Reason) {
         if self
             .state()
@@ -155,19 +159,20 @@ impl ConnectionTracker {
         }
     }
 
-    /// The application has let a client in.
+    /// Marks a client as connected after the application admitted it.
     pub(super) fn on_admitted(&self, socket: &str, seq: u64) {
         self.state().update(socket, |tracked| {
             if tracked.identity.seq == seq && tracked.phase == Phase::Admitting {
                 tracked.phase = Phase::Connected;
             }
         });
-        // An end of its user's may have waited for that.
+        // A disconnect of the same user may have been waiting for this.
         self.disconnects_changed.notify_one();
     }
 
-    /// The application has refused a client, or never heard of it: it needs not hear of its end, unless it
-    /// knows the client from before.
+    /// Stops tracking a client that the application rejected or never heard of, so that no
+    /// disconnect is reported. Does nothing if the application knows the socket from an earlier
+    /// connection.
     pub(super) fn forget(&self, url: &str, socket: &Arc<str>, seq: u64) {
         let mut state = self.state();
         let tracked = state.by_socket.get(socket);
@@ -179,7 +184,8 @@ impl ConnectionTracker {
         }
     }
 
-    /// What a former run has left, for this URL or another; returns what is to be written of the latter.
+    /// Restores records from the previous run as disconnected clients. Returns the changes that
+    /// re-key records of other URLs under `url`.
     pub(super) fn restore<'a>(
         &self,
         url: &str,
@@ -213,7 +219,7 @@ impl ConnectionTracker {
         changes
     }
 
-    /// What is to be written now.
+    /// Takes the changes that are waiting to be persisted.
     pub(super) fn take_writes(&self) -> PendingWrites {
         let mut state = self.state();
         let state = &mut *state;
@@ -223,10 +229,11 @@ impl ConnectionTracker {
         )
     }
 
-    /// The application has heard of an end, or there was none.
+    /// Removes a connection whose disconnect the application has received, or which moved to
+    /// another node.
     pub(super) fn confirm_report(&self, url: &str, disconnect: &Disconnect) {
         let mut state = self.state();
-        // It may have come back meanwhile.
+        // The client may have reconnected meanwhile.
         if state.is_still_disconnected(disconnect) {
             state.remove(&disconnect.socket);
             let now = Instant::now();
@@ -249,7 +256,7 @@ impl ConnectionTracker {
         self.disconnects_changed.notify_one();
     }
 
-    /// The application has not heard of an end: it is due again.
+    /// Marks a report as failed, so that it is retried when next due.
     pub(super) fn on_report_failed(&self, disconnect: &Disconnect) {
         let mut state = self.state();
         if state.is_still_disconnected(disconnect) {
@@ -263,7 +270,7 @@ impl ConnectionTracker {
         self.disconnects_changed.notify_one();
     }
 
-    /// Those of some stays that went on here, or had another after them.
+    /// Returns those of `sockets` that have, or recently had, a newer connection on this node.
     pub(super) fn superseded<'a>(&self, sockets: &'a [(String, u64)]) -> Vec<&'a String> {
         let state = self.state();
         let is_superseded = |(socket, seq): &&(String, u64)| {
@@ -278,7 +285,7 @@ impl ConnectionTracker {
         sockets.map(|(socket, _)| socket).collect()
     }
 
-    /// Those of some people who are here.
+    /// Returns those of `users` that are connected to this node or being admitted.
     pub(super) fn connected_users<'a>(&self, users: &'a [UserKey]) -> Vec<&'a UserKey> {
         let state = self.state();
         let is_connected = |user_key: &&UserKey| {
@@ -288,19 +295,20 @@ impl ConnectionTracker {
         users.iter().filter(is_connected).collect()
     }
 
-    /// Ends that were lost since the last call.
+    /// Returns the number of disconnects dropped since the last call.
     pub(super) fn take_dropped(&self) -> u64 {
         std::mem::take(&mut self.state().dropped)
     }
 
-    /// All of it, for as long as beginnings and ends are put into the queue.
+    /// Locks the tracker. Hold the guard while queueing connect and disconnect events, to keep them
+    /// in order.
     pub(super) fn state(&self) -> MutexGuard<'_, TrackerState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl TrackerState {
-    /// A client has come. Ready once that is written.
+    /// Starts tracking a connection. The returned receiver resolves once the record is persisted.
     pub(super) fn on_connect(
         &mut self,
         url: &str,
@@ -316,9 +324,12 @@ impl TrackerState {
         written_rx
     }
 
-    /// The ends of a user's other connections that are to be told before a new one: a page was loaded anew.
-    /// Only those that are final, unless `all` are: other nodes may have taken over the rest. Each with
-    /// whether the user has others here; they count as being told from here on.
+    /// Starts reporting a user's pending disconnects ahead of a new connection, as after a page
+    /// reload.
+    ///
+    /// Recoverable ones are included only if `include_recoverable` is set, since another node may
+    /// have taken them over. Each is returned with whether the user has other connections on this
+    /// node.
     pub(super) fn take_disconnects_before_connect(
         &mut self,
         identity: &SocketIdentity,
@@ -341,8 +352,11 @@ impl TrackerState {
         disconnects.collect()
     }
 
-    /// An end is to be told now, if it still is one, and its user is not just being let in. Says whether
-    /// the user has other connections here.
+    /// Marks a disconnect as being reported, and returns whether its user has other connections on
+    /// this node.
+    ///
+    /// Returns `None` if the client is back, a report is already in flight, or the user has a
+    /// connection being admitted.
     pub(super) fn begin_report(&mut self, disconnect: &Disconnect) -> Option<bool> {
         let counts = disconnect
             .identity
@@ -365,7 +379,7 @@ impl TrackerState {
         started.then_some(connected > 0)
     }
 
-    /// Whether the application is being told of ends of a user's connections.
+    /// Returns whether a disconnect of this user is being reported.
     pub(super) fn is_reporting(&self, identity: &SocketIdentity) -> bool {
         let counts = identity
             .user_key()
@@ -373,7 +387,7 @@ impl TrackerState {
         counts.is_some_and(|counts| counts.reporting > 0)
     }
 
-    /// An end has to wait for a moment.
+    /// Delays the report of a disconnect by `POSTPONE_DELAY`.
     pub(super) fn postpone(&mut self, disconnect: &Disconnect) {
         if self.is_still_disconnected(disconnect) {
             self.update(&disconnect.socket, |tracked| {
@@ -384,7 +398,8 @@ impl TrackerState {
         }
     }
 
-    /// When the next end is due, if fewer than so many are being told.
+    /// Returns when the next disconnect is due, or `None` if there is none or `max` reports are in
+    /// flight.
     pub(super) fn next_due(&self, max: usize) -> Option<Instant> {
         let next_due = self
             .disconnects_by_due
@@ -393,8 +408,8 @@ impl TrackerState {
         next_due.map(|(at, _)| *at)
     }
 
-    /// The ends that are due, so many at most with those that are being told. Each is due again later,
-    /// unless it was told.
+    /// Returns the disconnects that are due, keeping the number in flight within `max`. Each is
+    /// rescheduled in case its report fails.
     pub(super) fn due(&mut self, now: Instant, max: usize) -> Vec<Disconnect> {
         let max = max.saturating_sub(self.reporting);
         let mut disconnects = Vec::new();
@@ -428,14 +443,14 @@ impl TrackerState {
         disconnects
     }
 
-    /// True if an end is to be told.
+    /// Marks a socket as disconnected. Returns whether a report was scheduled.
     fn mark_disconnected(
         &mut self,
         socket: &Arc<str>,
         connection: &Arc<str>,
         reason: Reason,
     ) -> bool {
-        // It may be back already, by another connection.
+        // The socket may already be back on another connection.
         let tracked = self.by_socket.get(socket);
         let is_this = |tracked: &TrackedConnection| tracked.connection.as_ref() == Some(connection);
         if !tracked.is_some_and(is_this) {
@@ -457,7 +472,7 @@ impl TrackerState {
         true
     }
 
-    /// Whether an end still is one.
+    /// Returns whether the socket has not reconnected since `disconnect`.
     fn is_still_disconnected(&self, disconnect: &Disconnect) -> bool {
         let tracked = self.by_socket.get(&disconnect.socket);
         tracked.is_some_and(|tracked| {
@@ -529,7 +544,8 @@ impl TrackerState {
 }
 
 impl TrackedConnection {
-    /// Its end, and whether that is final.
+    /// Returns the connection's disconnect and whether it is final, or `None` if it is still
+    /// connected.
     fn disconnect(&self, socket: &Arc<str>) -> Option<(Disconnect, bool)> {
         let Phase::Disconnected {
             reason, is_final, ..
@@ -546,12 +562,12 @@ impl TrackedConnection {
     }
 }
 
-/// The key of a stay in the store.
+/// Returns the store key of a connection record.
 fn row_key(url: &str, socket: &str) -> Vec<u8> {
     format!("{url}\n{socket}").into_bytes()
 }
 
-/// A stay as the store has it.
+/// Decodes a connection record from a row of the store.
 pub(super) fn decode_row(row: &Row) -> Option<PersistedConnection<'_>> {
     let (key, value, _) = row;
     let (url, socket) = std::str::from_utf8(key).ok()?.rsplit_once('\n')?;

@@ -1,4 +1,5 @@
-//! Ends of connections: told until the application has heard of them, whatever happens to the node.
+//! Reliable reporting of disconnects. Each is retried until the application has received it, even
+//! across a crash.
 
 use std::{collections::HashSet, sync::Arc, time::Instant};
 
@@ -12,12 +13,15 @@ use super::{
 };
 use crate::{hub::LocalNode, relay::Relay};
 
-/// Ends of connections that are being told at once.
+/// Maximum number of disconnects being reported at once.
 const MAX_IN_FLIGHT_DISCONNECTS: usize = 1000;
 
-/// Takes up what the last run has left; returns what of that is to be written. What is of a URL that is no
-/// hook's any more goes to those that want to hear of such ends and do not know of them: the application
-/// has moved.
+/// Restores the connections that the previous run persisted, and returns the resulting changes to
+/// the store.
+///
+/// Records of a URL that is no longer configured are assumed to belong to an application that has
+/// moved. They go to each hook that handles disconnects in that namespace and does not know the
+/// socket yet.
 pub(super) fn restore(hooks: &[Arc<Hook>], rows: &[ConnectionRecord]) -> Vec<RowChange> {
     let is_hook = |url: &str| hooks.iter().any(|hook| hook.url() == url);
     let mut changes = Vec::new();
@@ -46,7 +50,7 @@ pub(super) fn restore(hooks: &[Arc<Hook>], rows: &[ConnectionRecord]) -> Vec<Row
     changes
 }
 
-/// Writes who is connected.
+/// Writes changes of the connection records to the store as they occur.
 pub(super) async fn persist_loop(hook: &Hook, store: &Store) {
     loop {
         hook.connections.needs_write.notified().await;
@@ -63,11 +67,11 @@ pub(super) async fn persist_loop(hook: &Hook, store: &Store) {
     }
 }
 
-/// Tells of connections that have ended, each until the application has heard of it.
+/// Reports due disconnects to the hook, retrying each until it succeeds.
 pub(super) async fn report_loop(hook: &Arc<Hook>, local: &LocalNode, relay: &Relay) {
     loop {
         if local.is_draining() && relay.cluster().is_none() {
-            // Its clients come back after the restart, which looks for them.
+            // Clients will reconnect after the restart, and the next run reports those that do not.
             return;
         }
         let disconnects = hook
@@ -94,7 +98,7 @@ pub(super) async fn report_loop(hook: &Arc<Hook>, local: &LocalNode, relay: &Rel
                 None => std::future::pending().await,
             }
         };
-        // Both are cancel-safe.
+        // Both branches are cancel-safe.
         tokio::select! {
             () = due => {}
             () = hook.connections.disconnects_changed.notified() => {}
@@ -102,14 +106,14 @@ pub(super) async fn report_loop(hook: &Arc<Hook>, local: &LocalNode, relay: &Rel
     }
 }
 
-/// What other nodes know of some ends.
+/// Connections on other nodes that are relevant to a batch of disconnects.
 #[derive(Default)]
 struct PeerConnections {
-    /// The sockets that they have taken over.
+    /// Sockets that another node has taken over.
     sockets: HashSet<String>,
-    /// The users that are there.
+    /// Users that are connected to another node.
     users: HashSet<UserKey>,
-    /// Whether all nodes have answered: else it is asked again, as their silence says nothing.
+    /// Whether all nodes replied. If not, absence proves nothing and the query is repeated later.
     is_complete: bool,
 }
 
@@ -152,7 +156,7 @@ impl PeerConnections {
     }
 }
 
-/// All that some nodes have listed.
+/// Merges the JSON lists returned by several nodes into one set.
 fn lists<T: DeserializeOwned + Eq + std::hash::Hash>(lists: &[Box<RawValue>]) -> HashSet<T> {
     let lists = lists.iter();
     let lists = lists.filter_map(|list| serde_json::from_str::<Vec<T>>(list.get()).ok());

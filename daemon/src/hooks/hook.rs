@@ -1,4 +1,4 @@
-//! One URL of an application, and what waits for it.
+//! A single hook: its URL, its event queue, and the clients that it tracks.
 
 use std::{
     sync::{
@@ -32,69 +32,72 @@ use crate::{
     relay::Relay,
 };
 
-/// How many timeouts a client may wait for its turn to be let in, while others are answered.
+/// Maximum queueing time of a connect or disconnect event while the hook is responsive, in
+/// multiples of the hook's timeout.
 const LIFECYCLE_QUEUE_TIMEOUTS: u32 = 20;
 
-/// The same for what it asks when it is in: it may have given up.
+/// Maximum queueing time of other events, in multiples of the hook's timeout. Shorter, since the
+/// client may have given up.
 const EVENT_QUEUE_TIMEOUTS: u32 = 3;
 
-/// One URL, and what waits for it.
+/// A configured hook URL and its queue of events.
 pub(crate) struct Hook {
     settings: config::Hook,
-    /// What it is called where people see it: its URL without secrets, and unlike all others.
+    /// Unique display name for logs and metrics: the URL without secrets.
     name: String,
     pub(super) client: HookClient,
     queue: Mutex<Queue<QueuedEvent>>,
-    /// How much it is asked at once.
+    /// Controls the batch size and request timeouts.
     batching: Mutex<AdaptiveBatching>,
-    /// Notified when something may be sent.
+    /// Notified when the queue may have events ready to send.
     pub(super) changed: Notify,
     pub(super) connections: ConnectionTracker,
-    /// The way to other nodes, once it is there.
+    /// Relay to other nodes, set when the worker starts.
     pub(super) relay: OnceLock<Arc<Relay>>,
-    /// The number of the last event.
+    /// Sequence number of the latest event.
     last_seq: AtomicU64,
     pub(crate) metrics: HookMetrics,
 }
 
-/// What a client waits to be answered with, or why there is nothing.
+/// The response to one event, or the reason why there is none.
 pub(crate) type HookResult = Result<HookResponse, HookError>;
 
-/// What becomes of an answer.
+/// Callback that turns a hook's result into effects on the client's socket.
 pub(super) type ResponseHandler = Box<dyn FnOnce(HookResult) -> Vec<Effect> + Send>;
 
-/// An event on its way.
+/// An event that is queued for, or in flight to, a hook.
 pub(super) struct QueuedEvent {
     pub(super) payload: HookPayload,
-    /// What it is in order with: its socket, or its user where it is about who is there.
+    /// Ordering key: the socket, or the user for connects and disconnects.
     pub(super) lane: Arc<str>,
     pub(super) queued_at: Instant,
-    /// How many timeouts it may wait to be sent, while others are answered.
+    /// Maximum queueing time while the hook is responsive, in multiples of the hook's timeout.
     pub(super) max_wait_timeouts: u32,
-    /// Whether it has waited too long for that.
+    /// Whether the event has waited too long and will fail without being sent.
     pub(super) is_expired: bool,
-    /// What must be written before it may be said.
+    /// Resolves when the connection record is persisted, which must happen before the event is
+    /// sent.
     pub(super) persisted: Option<oneshot::Receiver<()>>,
-    /// The way back to its client, if there is one.
+    /// Yields the handle for applying effects to the client's socket, if there is one.
     pub(super) sender_rx: Option<oneshot::Receiver<EffectSender>>,
     pub(super) on_response: ResponseHandler,
 }
 
-/// What is asked.
+/// A client event to send to a hook.
 pub(crate) struct HookRequest {
-    /// The event's name.
+    /// Event name.
     pub(crate) event: String,
-    /// Its arguments.
+    /// Event arguments, as raw JSON.
     pub(crate) args: Vec<Box<RawValue>>,
-    /// The rooms that it is about, if it is about some.
+    /// Rooms that the event concerns, if any.
     pub(crate) rooms: Vec<Arc<str>>,
-    /// Whether the client waits for an answer.
+    /// Whether the client expects an acknowledgement.
     pub(crate) ack: bool,
 }
 
 impl queue::QueueItem for QueuedEvent {
     fn bytes(&self) -> usize {
-        /// What an event takes besides.
+        /// Estimated memory of an event, excluding its arguments.
         const OVERHEAD_BYTES: usize = 256;
         let args = self.payload.args.iter().map(|arg| arg.get().len());
         OVERHEAD_BYTES + args.sum::<usize>()
@@ -102,7 +105,8 @@ impl queue::QueueItem for QueuedEvent {
 }
 
 impl QueuedEvent {
-    /// One that nobody waits for but who replies.
+    /// Creates an event in its socket's lane, with the default wait limit and no handle to the
+    /// socket.
     pub(super) fn new(payload: HookPayload, on_response: ResponseHandler) -> Self {
         Self {
             lane: payload.socket.clone(),
@@ -118,7 +122,7 @@ impl QueuedEvent {
 }
 
 impl Hook {
-    /// One of a configuration; `others` are the names that are taken.
+    /// Creates a hook from its settings, with a display name that is not in `taken_names`.
     pub(super) fn new(settings: &config::Hook, taken_names: &[String]) -> Result<Self, String> {
         let redacted_url = settings.url.to_string();
         let numbered = (2..).map(|number| format!("{redacted_url} ({number})"));
@@ -140,22 +144,22 @@ impl Hook {
         })
     }
 
-    /// What it is called: where it is, without what is secret of that.
+    /// Returns the display name: the URL without secrets.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Where it is. What the store has begins with it.
+    /// Returns the full URL, which prefixes the hook's keys in the store.
     pub(super) fn url(&self) -> &str {
         self.settings.url.expose()
     }
 
-    /// How many events wait to be sent.
+    /// Returns the number of events waiting to be sent.
     pub(crate) fn queued_count(&self) -> usize {
         self.queue().queued_count()
     }
 
-    /// Asks about a client. `reply` says what becomes of the answer.
+    /// Queues a client's event. `on_response` is called with the result.
     pub(crate) fn enqueue_event(
         &self,
         context: &mut SocketContext<'_>,
@@ -174,7 +178,7 @@ impl Hook {
         self.settings.namespace == namespace && self.settings.matches_event(event)
     }
 
-    /// Asks whether a client may come in, or back.
+    /// Queues a `connect` event that asks whether a new or recovering client may connect.
     pub(super) fn request_admission(
         self: &Arc<Self>,
         context: &mut SocketContext<'_>,
@@ -199,7 +203,8 @@ impl Hook {
             max_wait_timeouts: LIFECYCLE_QUEUE_TIMEOUTS,
             ..QueuedEvent::new(payload, on_response)
         };
-        // There are no more of these than clients.
+        // These events bypass the queue limits, since their number is bounded by the number of
+        // clients.
         let sent = if self.handles(socket.namespace, DISCONNECT_EVENT) {
             let hook = self.clone();
             let mut queued = queued(Box::new(move |result| {
@@ -239,7 +244,7 @@ impl Hook {
         }
     }
 
-    /// A client has come in, over which this hook does not decide.
+    /// Starts tracking a client whose admission this hook did not decide.
     pub(super) fn on_connect(&self, socket: &SocketView<'_>) {
         let connection = TrackedConnection {
             identity: socket_identity(socket, self.next_seq()),
@@ -255,12 +260,12 @@ impl Hook {
         self.connections.needs_write.notify_one();
     }
 
-    /// A client has gone, perhaps for a moment.
+    /// Records that a client has disconnected. It may still reconnect before this is reported.
     pub(super) fn on_disconnect(&self, socket: &SocketView<'_>, reason: Reason) {
         self.connections.on_disconnect(socket, reason);
     }
 
-    /// The application has said whether a client may come in, or nothing.
+    /// Updates the tracked connection with the result of its `connect` event.
     fn on_admission_result(&self, socket: &Arc<str>, seq: u64, result: &HookResult) {
         let is_unknown_to_app = match result {
             Ok(result) => result.rejection.is_some(),
@@ -269,13 +274,16 @@ impl Hook {
         match result {
             _ if is_unknown_to_app => self.connections.forget(self.url(), socket, seq),
             Ok(_) => self.connections.on_admitted(socket, seq),
-            // It may have taken the client for one that is in, and hears of the end.
+            // The application may consider the client connected, so keep it and report its
+            // disconnect.
             Err(_) => {}
         }
     }
 
-    /// Tells of an end that has begun to be told. Its id is the same each time. Who calls this has the lock
-    /// of the stays, so that what is told next of the user comes after it.
+    /// Queues a `disconnect` event. Its id is the same on every retry.
+    ///
+    /// The caller must hold the connection tracker's lock, so that later events of the user are
+    /// queued after this one.
     pub(super) fn report_disconnect(self: &Arc<Self>, disconnect: &Disconnect, has_others: bool) {
         let payload = HookPayload {
             id: format!("{}:{}:end", disconnect.socket, disconnect.identity.seq),
@@ -303,11 +311,11 @@ impl Hook {
             max_wait_timeouts: LIFECYCLE_QUEUE_TIMEOUTS,
             ..QueuedEvent::new(payload, on_response)
         };
-        // It is full only when the node ends: the next run tells of it.
+        // A forced push fails only at shutdown, and then the next run reports the disconnect.
         let _ = self.push(queued, true);
     }
 
-    /// Whether events of a socket's own wait or are under way.
+    /// Returns whether the socket has queued or in-flight events.
     pub(super) fn has_pending_events(&self, socket: &str) -> bool {
         self.queue().has_lane(socket)
     }
@@ -360,7 +368,7 @@ impl Hook {
         }
     }
 
-    /// The number of the next event.
+    /// Allocates the next event sequence number.
     fn next_seq(&self) -> u64 {
         self.last_seq.fetch_add(1, Relaxed) + 1
     }
@@ -382,7 +390,7 @@ fn socket_identity(socket: &SocketView<'_>, seq: u64) -> SocketIdentity {
     }
 }
 
-/// The lane of what is told of a user's being there; no socket is called so.
+/// Returns the lane for a user's connects and disconnects. It cannot collide with a socket id.
 fn user_lane(identity: &SocketIdentity, socket: &Arc<str>) -> Arc<str> {
     match &identity.user {
         Some(user) => format!("{}\n{user}", identity.namespace).into(),

@@ -1,4 +1,4 @@
-//! How a hook does, for operators.
+//! Metrics and failure logging of a hook.
 
 use std::sync::{Mutex, atomic::AtomicU64};
 
@@ -9,38 +9,38 @@ use super::{
 use crate::histogram::Histogram;
 use crate::locks::lock;
 
-/// How a hook does.
+/// Counters, latency and error state of one hook.
 #[derive(Default)]
 pub(crate) struct HookMetrics {
-    /// Events that were answered.
+    /// Number of events that got a response.
     pub(crate) answered: AtomicU64,
-    /// Events that were not.
+    /// Number of events that got no valid response.
     pub(crate) unanswered: AtomicU64,
-    /// From an event until its answer was dealt with.
+    /// Time from queueing an event until its response was handled.
     pub(crate) latency: Histogram,
-    /// What keeps it from answering; nothing while it does.
+    /// Error of the latest request, or `None` if it succeeded.
     last_error: Mutex<Option<HookError>>,
     outages: Mutex<Outages>,
 }
 
-/// What the log knows to fail.
+/// Outage state of each operation whose failures are logged.
 #[derive(Default)]
 struct Outages {
-    /// Requests.
+    /// HTTP requests to the hook.
     requests: Outage,
-    /// Events that answers ask for.
+    /// Emits requested by the hook's responses.
     emits: Outage,
-    /// Writing who is there.
+    /// Writes of connection records to the store.
     writes: Outage,
 }
 
 impl HookMetrics {
-    /// What keeps the hook from answering, if anything does.
+    /// Returns the error of the latest request, if it failed.
     pub(crate) fn last_error(&self) -> Option<HookError> {
         lock(&self.last_error).clone()
     }
 
-    /// Notes whether a request was answered.
+    /// Records the result of a request, and logs when the hook starts or stops failing.
     pub(super) fn record_request(&self, url: &str, error: Option<&HookError>) {
         *lock(&self.last_error) = error.cloned();
         let failure = error.map(ToString::to_string);
@@ -52,7 +52,7 @@ impl HookMetrics {
         }
     }
 
-    /// Notes whether an event could be sent that an answer asked for.
+    /// Records the result of an emit that a response requested.
     pub(super) fn record_emit(&self, url: &str, error: Option<String>) {
         let line = lock(&self.outages).emits.record(error);
         if let Some(OutageLog::Started(error)) = line {
@@ -60,7 +60,7 @@ impl HookMetrics {
         }
     }
 
-    /// Notes whether it could be written who is there.
+    /// Records the result of persisting connection records.
     pub(super) fn record_write(&self, url: &str, error: Option<String>) {
         let line = lock(&self.outages).writes.record(error);
         if let Some(OutageLog::Started(error)) = line {
@@ -68,7 +68,8 @@ impl HookMetrics {
         }
     }
 
-    /// Says how often things have failed within the last minute. `lost` ends of connections are not told.
+    /// Logs the failure counts of the last minute. `lost` is the number of disconnects that were
+    /// dropped unreported.
     pub(super) fn log_summary(&self, url: &str, lost: u64) {
         let (requests, emits, writes) = {
             let mut outages = lock(&self.outages);

@@ -1,35 +1,35 @@
-//! PURE: outages of something that is tried again and again, as the log tells them: the first
-//! failure, then a count.
+//! PURE: decides what to log about an operation that fails repeatedly: the first failure, then a
+//! count each minute.
 
-/// A spell of failures, from the first until a minute passes without one.
+/// Tracks a period of failures, from the first until a minute passes without any.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
-    /// Whether there is one, which the log knows.
+    /// Whether an outage is in progress and its start has been logged.
     is_active: bool,
-    /// Whether the last try failed.
+    /// Whether the latest attempt failed.
     last_failed: bool,
-    /// Whether the log knows that it works again.
+    /// Whether a recovery has been logged.
     recovery_logged: bool,
-    /// Why the last one failed.
+    /// Error of the latest failure.
     last_error: String,
-    /// Failures that the log does not know, among so many tries.
+    /// Number of failures, and of attempts, since the last log line.
     failures: u64,
     attempts: u64,
 }
 
-/// What the log is to say.
+/// A line to log about an outage.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum OutageLog {
-    /// It fails.
+    /// The operation started failing with this error.
     Started(String),
-    /// It works again.
+    /// The operation works again.
     Recovered,
-    /// So many of so many tries have failed since the last line, the last one for this reason.
+    /// Number of failures and of attempts since the last line, and the latest error.
     Summary(u64, u64, String),
 }
 
 impl Outage {
-    /// Something was tried, and has failed for a reason or not.
+    /// Records an attempt, with its error if it failed. Returns a line to log, if any.
     pub(super) fn record(&mut self, failure: Option<String>) -> Option<OutageLog> {
         self.last_failed = failure.is_some();
         if !self.is_active {
@@ -42,11 +42,12 @@ impl Outage {
             self.last_error = last_error;
             return None;
         }
-        // Once: what fails now and then works again each time.
+        // Log a recovery only once, or an intermittent failure would produce one each time.
         (!std::mem::replace(&mut self.recovery_logged, true)).then_some(OutageLog::Recovered)
     }
 
-    /// A minute has passed.
+    /// Returns the failure count since the last line, and ends the outage if it is over. Call this
+    /// once a minute.
     pub(super) fn take_summary(&mut self) -> Option<OutageLog> {
         let (failures, attempts) = (self.failures, self.attempts);
         if failures == 0 {

@@ -1,42 +1,42 @@
-//! PURE: what waits to be sent, in which order, and how much of it there may be.
+//! PURE: the bounded queue of events for a hook.
 //!
-//! Each socket has a lane, and so have the ends of a user's connections. Where events are ordered, nothing more of a lane is sent before what was sent
-//! of it is done.
+//! Each socket has its own lane, and so do the disconnects of each user. If the hook is ordered, a
+//! lane sends nothing more until its in-flight events have completed.
 
 use std::{
     collections::{HashMap, VecDeque},
     sync::Arc,
 };
 
-/// Events of one socket that may wait or be under way, and their bytes.
+/// Limit on the queued and in-flight events of one socket.
 const MAX_PER_SOCKET: QueueSize = QueueSize {
     events: 100,
     bytes: 8 << 20,
 };
 
-/// Those of all sockets.
+/// Limit on the queued and in-flight events of all sockets together.
 const MAX_TOTAL: QueueSize = QueueSize {
     events: 10_000,
     bytes: 64 << 20,
 };
 
-/// Bytes that are sent together, unless one event alone has more.
+/// Maximum size of a batch, unless it consists of a single larger event.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
-/// Events that are given up at once.
+/// Maximum number of expired events removed in one batch.
 const MAX_EXPIRED_BATCH: usize = 1000;
 
-/// There is no room for more.
+/// Error returned when the queue is full or closed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct QueueFull;
 
-/// What the queue must know of an event.
+/// An event that can be queued.
 pub(super) trait QueueItem {
-    /// How long it is.
+    /// Returns the event's size in bytes.
     fn bytes(&self) -> usize;
 }
 
-/// How much there is.
+/// A number of events and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct QueueSize {
     pub(super) events: usize,
@@ -44,7 +44,7 @@ pub(super) struct QueueSize {
 }
 
 impl QueueSize {
-    /// That of some events.
+    /// Returns the combined size of `events`.
     pub(super) fn of<'a, T: QueueItem + 'a>(events: impl IntoIterator<Item = &'a T>) -> Self {
         let mut size = Self::default();
         events.into_iter().for_each(|event| size.add(event.bytes()));
@@ -69,11 +69,11 @@ impl QueueSize {
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     lanes: HashMap<Arc<str>, Lane<T>>,
-    /// Lanes of which something may be sent, the one that waited longest first.
+    /// Lanes that have events ready to send, longest waiting first.
     ready: VecDeque<Arc<str>>,
-    /// What waits or is under way.
+    /// Total of queued and in-flight events.
     size: QueueSize,
-    /// Events that wait.
+    /// Number of events that have not been sent yet.
     queued_count: usize,
     is_ordered: bool,
     is_closed: bool,
@@ -82,9 +82,9 @@ pub(super) struct Queue<T> {
 #[derive(Debug)]
 struct Lane<T> {
     events: VecDeque<T>,
-    /// What waits or is under way.
+    /// Total of this lane's queued and in-flight events.
     size: QueueSize,
-    /// Whether the next must wait for those under way.
+    /// Whether queued events must wait for in-flight ones.
     is_busy: bool,
 }
 
@@ -100,8 +100,8 @@ impl<T: QueueItem> Queue<T> {
         }
     }
 
-    /// An event of a lane. One that `must` be sent is taken though there is no room: of these there are
-    /// no more than sockets.
+    /// Appends an event to a lane. `force` bypasses the limits, and is meant for events whose
+    /// number is bounded by the number of sockets.
     pub(super) fn push(
         &mut self,
         socket: &Arc<str>,
@@ -130,8 +130,8 @@ impl<T: QueueItem> Queue<T> {
         Ok(())
     }
 
-    /// Events to be sent together, at most so many; or those that are too late for that, which wait for no
-    /// answer.
+    /// Takes the next batch: either up to `max` events to send, or a run of expired events, which
+    /// fail without a request.
     pub(super) fn take_batch(&mut self, max: usize, is_expired: impl Fn(&T) -> bool) -> Vec<T> {
         let (mut max, mut bytes) = (max, 0);
         let mut taken = Vec::new();
@@ -161,7 +161,7 @@ impl<T: QueueItem> Queue<T> {
                 lane.is_busy = self.is_ordered;
             }
             if !lane.is_busy && !lane.events.is_empty() {
-                // The request is full.
+                // The batch is full.
                 self.ready.push_front(socket);
                 break;
             }
@@ -169,7 +169,7 @@ impl<T: QueueItem> Queue<T> {
         taken
     }
 
-    /// Some events of a socket are done, all that were sent together.
+    /// Releases the capacity of a lane's completed batch, and lets the lane send again.
     pub(super) fn release(&mut self, socket: &Arc<str>, completed: QueueSize) {
         let Some(lane) = self.lanes.get_mut(socket) else {
             return;
@@ -184,7 +184,7 @@ impl<T: QueueItem> Queue<T> {
         }
     }
 
-    /// Takes nothing more, and gives up what waits.
+    /// Closes the queue and returns the events that were never sent.
     pub(super) fn close(&mut self) -> Vec<T> {
         self.is_closed = true;
         self.ready.clear();
@@ -193,22 +193,22 @@ impl<T: QueueItem> Queue<T> {
         lanes.flat_map(|(_, lane)| lane.events).collect()
     }
 
-    /// Whether something of a lane waits or is under way.
+    /// Returns whether `lane` has queued or in-flight events.
     pub(super) fn has_lane(&self, lane: &str) -> bool {
         self.lanes.contains_key(lane)
     }
 
-    /// Whether there is anything to send.
+    /// Returns whether any event is ready to send.
     pub(super) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// How many events wait to be sent.
+    /// Returns the number of events waiting to be sent.
     pub(super) fn queued_count(&self) -> usize {
         self.queued_count
     }
 
-    /// Whether nothing waits or is under way.
+    /// Returns whether there are no queued or in-flight events.
     pub(super) fn is_idle(&self) -> bool {
         self.lanes.is_empty()
     }
@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    /// Of whom, and its number.
+    /// A socket id, and a number that also serves as the event's size.
     type TestEvent = (Arc<str>, usize);
 
     impl QueueItem for TestEvent {
@@ -286,7 +286,7 @@ mod tests {
                 step(&mut queue, &mut in_flight, 0);
             }
             prop_assert!(queue.is_idle() && queue.size == QueueSize::default() && queue.queued_count() == 0);
-            // Each socket's in its order.
+            // The stable sort preserves each socket's order.
             pushed.sort();
             sent.sort_by(|a, b| a.0.cmp(&b.0));
             prop_assert_eq!(sent, pushed);

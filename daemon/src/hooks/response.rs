@@ -1,8 +1,8 @@
-//! PURE: what an application answers. `docs/hooks.md` describes it.
+//! PURE: parsing of hook responses. See `docs/hooks.md` for the format.
 //!
-//! It is read as languages write it by default: `null` for what is not there, ids as numbers, names of
-//! fields with a capital, and PHP's lists with holes, which are objects with numbers for keys. What could
-//! mean two things is refused, with its place.
+//! The parser accepts what common languages produce by default: `null` for absent values, numeric
+//! ids, capitalized field names, and PHP's sparse arrays, which are objects with numeric keys.
+//! Ambiguous input is rejected with an error that gives its path.
 
 use std::{collections::HashMap, fmt};
 
@@ -10,43 +10,43 @@ use serde_json::value::RawValue;
 
 use crate::json_object::{RawObject, describe_type};
 
-/// What an application answers to one event.
+/// The application's response to one event.
 #[derive(Debug, Default)]
 pub(crate) struct HookResponse {
-    /// The arguments of the acknowledgement.
+    /// Arguments of the acknowledgement to send to the client.
     pub(crate) ack: Vec<Box<RawValue>>,
-    /// Why not.
+    /// Set if the application rejects the event.
     pub(crate) rejection: Option<HookRejection>,
-    /// What a subscriber gets first.
+    /// Initial data for a subscriber.
     pub(crate) snapshot: Option<Box<RawValue>>,
-    /// What is to be done before the client is answered.
+    /// Actions to run before the client gets its reply.
     pub(super) actions: Vec<HookAction>,
 }
 
-/// Why a client does not get what it wants.
+/// The application's reason for rejecting a client's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HookRejection {
     pub(crate) code: String,
     pub(crate) message: String,
 }
 
-/// One thing that is to be done.
+/// An action that the application requests in its response.
 #[derive(Debug)]
 pub(super) enum HookAction {
-    /// Put the client into rooms.
+    /// Add the client to rooms.
     Join(Vec<String>),
-    /// Take it out of some.
+    /// Remove the client from rooms.
     Leave(Vec<String>),
     /// Emit an event.
     Emit(Box<EmitAction>),
-    /// Put the client out of the namespace, or close its connection as well.
+    /// Disconnect the client from the namespace. If `true`, also close its connection.
     Disconnect(bool),
 }
 
-/// An event that is to be sent, as the HTTP API takes it.
+/// An event to emit, with the same options as in the HTTP API.
 #[derive(Debug, Default)]
 pub(super) struct EmitAction {
-    /// Those of users, too.
+    /// Target rooms, including the rooms of targeted users.
     pub(super) rooms: Vec<String>,
     pub(super) broadcast: bool,
     pub(super) except: Vec<String>,
@@ -56,10 +56,10 @@ pub(super) struct EmitAction {
     pub(super) volatile: bool,
 }
 
-/// Each event's answer by its id, or why that cannot be understood.
+/// The response to each event, or its parse error, by event id.
 pub(super) type ResponsesById = HashMap<String, Result<HookResponse, ResponseError>>;
 
-/// What is wrong, and where that stands.
+/// An error in a hook's response, with the JSON path of the offending value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ResponseError {
     path: String,
@@ -83,12 +83,12 @@ impl ResponseError {
         }
     }
 
-    /// A value of another kind.
+    /// Creates an error for a value of the wrong JSON type.
     fn wrong_type(found: &RawValue, allowed: &str) -> Self {
         Self::new(format!("is {}; it must be {allowed}", describe_type(found)))
     }
 
-    /// The same in a larger value: `place` is a field's name, or an item's as `[1]`.
+    /// Prepends `path`, a field name or an index such as `[1]`, to the error's path.
     fn prefix_path(self, path: &str) -> Self {
         let dot = match self.path.as_bytes().first() {
             None | Some(b'[') => "",
@@ -103,12 +103,12 @@ impl ResponseError {
 
 type ParseResult<T> = Result<T, ResponseError>;
 
-/// The answers in a body. Who has nothing to say may say nothing.
+/// Parses a response body. An empty body is valid and contains no responses.
 pub(super) fn parse_responses(body: &[u8]) -> ParseResult<ResponsesById> {
-    // The mark that some programs put before UTF-8.
+    // Some programs prepend a UTF-8 byte-order mark.
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
     let body = body.trim_ascii();
-    // An empty list is PHP's empty array.
+    // PHP encodes an empty associative array as `[]`.
     if [&b""[..], b"null", b"[]"].contains(&body) {
         return Ok(ResponsesById::new());
     }
@@ -132,7 +132,7 @@ pub(super) fn parse_responses(body: &[u8]) -> ParseResult<ResponsesById> {
     Ok(responses)
 }
 
-/// The rest of a result.
+/// Parses the fields of one result, other than `id`.
 fn parse_response(mut fields: Fields<'_>) -> ParseResult<HookResponse> {
     let response = HookResponse {
         ack: fields.read("ack", parse_args)?.unwrap_or_default(),
@@ -167,7 +167,7 @@ fn parse_actions(value: &RawValue) -> ParseResult<Vec<HookAction>> {
     Ok(actions)
 }
 
-/// None if all that it could name is `null`.
+/// Parses one action. Returns `None` if all its fields are `null`.
 fn parse_action(value: &RawValue) -> ParseResult<Option<HookAction>> {
     let mut fields = Fields::parse(value)?;
     let actions = [
@@ -199,7 +199,7 @@ fn parse_emit(value: &RawValue) -> ParseResult<EmitAction> {
     users.extend(fields.text("user")?);
     rooms.extend(users.into_iter().map(|user| format!("user:{user}")));
     let args = fields.read("args", parse_args)?;
-    // As in the HTTP API: one argument that is `null`, unless there are others.
+    // As in the HTTP API, `"data": null` is a single `null` argument unless `args` is given.
     let data = fields.take_nullable("data");
     let data = data.filter(|data| args.is_none() || data.get() != "null");
     let mut args = args.unwrap_or_default();
@@ -229,7 +229,7 @@ fn parse_emit(value: &RawValue) -> ParseResult<EmitAction> {
     Ok(emit)
 }
 
-/// The fields of an object that were not read yet.
+/// The fields of a JSON object that have not been consumed yet.
 struct Fields<'a>(RawObject<'a>);
 
 impl<'a> Fields<'a> {
@@ -243,7 +243,8 @@ impl<'a> Fields<'a> {
             .map_err(|error| ResponseError::new(error.to_string()))
     }
 
-    /// A field's value, also `null`. .NET and Go write `Id` for `id`, unless they are told otherwise.
+    /// Removes and returns a field's value, even if it is `null`. Ignores case, since .NET and Go
+    /// write `Id` for `id` by default.
     fn take_nullable(&mut self, name: &str) -> Option<&'a RawValue> {
         let fields = &mut self.0.0;
         let found = fields
@@ -252,7 +253,7 @@ impl<'a> Fields<'a> {
         found.map(|at| fields.remove(at).1)
     }
 
-    /// A field's value; `null` counts as absent.
+    /// Removes and returns a field's value, treating `null` as absent.
     fn take(&mut self, name: &str) -> Option<&'a RawValue> {
         self.take_nullable(name)
             .filter(|value| value.get() != "null")
@@ -267,7 +268,7 @@ impl<'a> Fields<'a> {
         value.map_err(|error| error.prefix_path(name))
     }
 
-    /// A text; an empty one is what Go has for nothing.
+    /// Reads a string field. An empty string, which is Go's zero value, counts as absent.
     fn text(&mut self, name: &str) -> ParseResult<Option<String>> {
         let text = self.read(name, text)?;
         Ok(text.filter(|text| !text.is_empty()))
@@ -278,7 +279,7 @@ impl<'a> Fields<'a> {
         self.text(name)?.ok_or_else(missing)
     }
 
-    /// Nothing else may be there, but for what is `null`.
+    /// Fails if any unconsumed field has a value other than `null`.
     fn deny_unknown(&self, known: &[&str]) -> ParseResult<()> {
         let mut others = self.0.0.iter().filter(|(_, value)| value.get() != "null");
         let Some((name, _)) = others.next() else {
@@ -292,7 +293,8 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The items of a list. PHP makes an object of one whose numbers have holes, in its order.
+/// Parses a list. Also accepts an object with numeric keys, which is how PHP encodes a sparse
+/// array.
 fn parse_list(value: &RawValue) -> ParseResult<Vec<&RawValue>> {
     let type_error = || ResponseError::wrong_type(value, "a list");
     if value.get().starts_with('{') {
@@ -305,13 +307,13 @@ fn parse_list(value: &RawValue) -> ParseResult<Vec<&RawValue>> {
     serde_json::from_str(value.get()).map_err(|_| type_error())
 }
 
-/// Arguments, each as it was written.
+/// Parses a list of arguments, keeping each as raw JSON.
 fn parse_args(value: &RawValue) -> ParseResult<Vec<Box<RawValue>>> {
     let items = parse_list(value)?.into_iter();
     Ok(items.map(ToOwned::to_owned).collect())
 }
 
-/// One name or some.
+/// Parses a single name or a list of names.
 fn parse_names(value: &RawValue) -> ParseResult<Vec<String>> {
     if !value.get().starts_with(['[', '{']) {
         return Ok(vec![text(value)?]);
@@ -323,7 +325,7 @@ fn parse_names(value: &RawValue) -> ParseResult<Vec<String>> {
         .collect()
 }
 
-/// A text, or a whole number, as databases have for ids.
+/// Parses a string, or an integer such as a database id.
 fn text(value: &RawValue) -> ParseResult<String> {
     let written = value.get();
     let digits = written.strip_prefix('-').unwrap_or(written);
@@ -334,7 +336,8 @@ fn text(value: &RawValue) -> ParseResult<String> {
         .map_err(|_| ResponseError::wrong_type(value, "a text or a whole number"))
 }
 
-/// PHP and databases have numbers for it.
+/// Parses a boolean. Also accepts 0 and 1, as used by PHP and databases, and the strings "true" and
+/// "false".
 fn parse_bool(value: &RawValue) -> ParseResult<bool> {
     match value.get() {
         "true" | "1" | "\"true\"" => Ok(true),

@@ -1,4 +1,4 @@
-//! PURE: what an application is sent. `docs/hooks.md` describes it.
+//! PURE: the body and signature of hook requests. See `docs/hooks.md` for the format.
 
 use std::sync::Arc;
 
@@ -8,40 +8,40 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use sha2::Sha256;
 
-/// One event, as the application gets it.
+/// One event in the body of a hook request.
 #[derive(Debug, Serialize)]
 pub(crate) struct HookPayload {
-    /// Tells it from all others; the same if it comes again.
+    /// Unique event id. Unchanged on retries, so the application can deduplicate.
     pub(crate) id: String,
-    /// Later events of a client have larger ones.
+    /// Sequence number, which increases with each event of a client.
     pub(crate) seq: u64,
     pub(crate) event: String,
     pub(crate) socket: Arc<str>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) namespace: Arc<str>,
     pub(crate) args: Vec<Box<RawValue>>,
-    /// The rooms that a subscription is about.
+    /// Rooms that a subscription concerns.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) rooms: Vec<Arc<str>>,
-    /// Whether the client waits for an answer.
+    /// Whether the client expects an acknowledgement.
     pub(crate) ack: bool,
-    /// Where a connection has ended: whether its user has others.
+    /// For a disconnect: whether the user has other connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) others: Option<bool>,
 }
 
-/// The body of a request.
+/// Encodes the body of a request.
 pub(super) fn request(events: Vec<&HookPayload>) -> Bytes {
     #[derive(Serialize)]
     struct Request<'a> {
         events: Vec<&'a HookPayload>,
     }
     let request = Request { events };
-    // None of these types has keys or values that JSON cannot take.
+    // Serializing these types cannot fail.
     serde_json::to_vec(&request).unwrap_or_default().into()
 }
 
-/// The header `Tidings-Signature` of a body that is sent at this time, in seconds.
+/// Returns the `Tidings-Signature` header for a body sent at `timestamp` (Unix seconds).
 pub(super) fn signature(secret: &str, timestamp: u64, body: &[u8]) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("keys have any length");
     mac.update(format!("{timestamp}.").as_bytes());

@@ -1,4 +1,4 @@
-//! The tasks of hooks: events become requests, and answers become effects.
+//! Background tasks of the hooks: batch queued events into requests, and apply the responses.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -16,25 +16,26 @@ use super::{
 };
 use crate::{hub::LocalNode, relay::Relay};
 
-/// What the tasks need of the node.
+/// Handles to the node that the workers need.
 pub(super) type WorkerDeps = (Arc<LocalNode>, Arc<Relay>);
 
-/// How long events are gathered while others are under way.
+/// Time to wait for more events to batch while other requests are in flight.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
 
-/// Requests at once for events that could not be answered together.
+/// Maximum number of concurrent requests when a failed batch is retried lane by lane.
 const MAX_SPLIT_REQUESTS: usize = 4;
 
-/// Requests that are under way at once.
+/// Maximum number of concurrent batches per hook.
 const MAX_IN_FLIGHT_REQUESTS: usize = 32;
 
-/// How often the log has a count of what fails again and again.
+/// Interval at which counts of repeated failures are logged.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Answers by the ids of their events.
+/// The responses to a batch by event id, or the error of the whole request.
 type BatchResult = Result<response::ResponsesById, HookError>;
 
-/// Whoever still waits for an answer learns that there will be none.
+/// Closes the hooks' queues when dropped, so that callers still waiting for a response are
+/// released.
 struct CloseQueuesOnDrop<'a>(&'a [Arc<Hook>]);
 
 impl Drop for CloseQueuesOnDrop<'_> {
@@ -46,7 +47,7 @@ impl Drop for CloseQueuesOnDrop<'_> {
     }
 }
 
-/// Does the work of all hooks.
+/// Restores the persisted connections, then runs the tasks of all hooks.
 pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): WorkerDeps) {
     if hooks.is_empty() {
         return;
@@ -80,7 +81,7 @@ pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): Work
     join_all(work).await;
 }
 
-/// Sends what waits.
+/// Takes batches from the queue and spawns a request for each.
 async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
     let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT_REQUESTS));
     let mut requests = JoinSet::new();
@@ -114,13 +115,13 @@ async fn dispatch_loop(hook: &Arc<Hook>, runner: ActionRunner) {
     }
 }
 
-/// Sends some events in one request, and does what the answers say.
+/// Sends a batch of events in one request, and applies the responses.
 async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEvent>) {
     for persisted in events.iter_mut().filter_map(|event| event.persisted.take()) {
-        // If it cannot be written, the node has other worries.
+        // Send the event even if persisting its connection failed.
         let _ = persisted.await;
     }
-    // Each lane's stand next to one another.
+    // The events of a lane are adjacent in a batch.
     let mut lanes: Vec<Vec<QueuedEvent>> = Vec::new();
     for event in events {
         match lanes.last_mut() {
@@ -131,7 +132,7 @@ async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEv
     let mut responses = call_hook(hook, encode_batch(lanes.iter().flatten())).await;
     let should_split = matches!(&responses, Err(error) if error.may_be_caused_by_payload());
     if should_split && lanes.len() > 1 {
-        // One client's event may have done it, and the others are not to suffer.
+        // One client's event may have caused the failure. Retry each lane separately to isolate it.
         let split: Vec<_> = lanes.iter().map(encode_batch).collect();
         let split = split.into_iter().map(|body| call_hook(hook, body));
         let split: Vec<_> = stream::iter(split)
@@ -157,7 +158,7 @@ async fn send_batch(hook: &Hook, runner: &ActionRunner, mut events: Vec<QueuedEv
     .await;
 }
 
-/// The events of one lane, each with its answer.
+/// Pairs each event of one lane with its result.
 fn match_responses(
     events: Vec<QueuedEvent>,
     responses: &mut BatchResult,
@@ -178,7 +179,7 @@ fn match_responses(
     events.collect()
 }
 
-/// Deals with the answers to one lane's events, in order.
+/// Applies the results of one lane's events in order, then releases the lane.
 async fn complete_lane(hook: &Hook, runner: &ActionRunner, events: Vec<(QueuedEvent, HookResult)>) {
     let done = QueueSize::of(events.iter().map(|(event, _)| event));
     let Some(lane) = events.first().map(|(event, _)| event.lane.clone()) else {
@@ -191,7 +192,8 @@ async fn complete_lane(hook: &Hook, runner: &ActionRunner, events: Vec<(QueuedEv
     hook.changed.notify_one();
 }
 
-/// What is sent of some events: those that have not waited too long, if there are any; and how many.
+/// Encodes the events that have not expired. Returns the body and their number, or `None` if all
+/// have expired.
 fn encode_batch<'a>(events: impl IntoIterator<Item = &'a QueuedEvent>) -> Option<(Bytes, usize)> {
     let events = events.into_iter().filter(|event| !event.is_expired);
     let events: Vec<_> = events.map(|event| &event.payload).collect();
@@ -199,7 +201,7 @@ fn encode_batch<'a>(events: impl IntoIterator<Item = &'a QueuedEvent>) -> Option
     (count > 0).then(|| (wire::request(events), count))
 }
 
-/// Asks, and notes whether there was an answer.
+/// Sends a request, and records its outcome for batching and metrics.
 async fn call_hook(hook: &Hook, body: Option<(Bytes, usize)>) -> BatchResult {
     let Some((body, events)) = body else {
         return Ok(response::ResponsesById::new());
@@ -224,7 +226,7 @@ async fn call_hook(hook: &Hook, body: Option<(Bytes, usize)>) -> BatchResult {
     responses
 }
 
-/// Does what an answer asks for, and then answers the client.
+/// Runs the actions in a response, then replies to the client.
 async fn complete_event(
     hook: &Hook,
     runner: &ActionRunner,
@@ -259,7 +261,7 @@ async fn complete_event(
     metrics.latency.record(queued_at.elapsed());
 }
 
-/// Has the log say how often things fail.
+/// Logs failure counts once a minute.
 async fn summary_loop(hook: &Hook) {
     loop {
         tokio::time::sleep(SUMMARY_INTERVAL).await;

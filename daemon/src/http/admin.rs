@@ -1,5 +1,5 @@
-//! The admin socket's routes: users, sessions and keys, for whoever may write to the socket. What
-//! they are is said by [`crate::app::console`], which the command line speaks.
+//! Routes of the admin socket, which manage users, sessions and keys. Write access to the socket is
+//! the only authorization. The calls are defined by `AdminCall`, which the command line also uses.
 
 use std::time::Duration;
 
@@ -18,13 +18,13 @@ use crate::{
     clock::now_ms,
 };
 
-/// How long a command waits for a joining node to copy the cluster's accounts.
+/// Time that a command waits for a joining node to copy the cluster's accounts.
 const COPY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Status, code and message.
+/// HTTP status, error code and message.
 type AdminError = (u16, &'static str, String);
 
-/// Answers a request on the admin socket; `path` may have a query.
+/// Handles a request on the admin socket. `path` may include a query.
 pub(super) async fn handle(api: &Api, method: &str, path: &str, body: &[u8]) -> JsonResponse {
     let result = match (method, path) {
         ("GET", CLUSTER_PATH) => Ok(cluster::to_json(&api.node).await),
@@ -72,7 +72,8 @@ async fn handle_accounts(
         CallError::NotFound(_) => (404, "not_found", error.to_string()),
         CallError::InvalidBody(_) => (400, "invalid_params", error.to_string()),
     })?;
-    // A name would seem free that the cluster has, and the new entry would replace that one.
+    // Until the copy is complete, a name that exists in the cluster could seem free and be
+    // overwritten.
     if api.node.relay().is_still_copying(COPY_TIMEOUT).await {
         let message = "this node is still copying the cluster's users, keys and sessions; \
                        retry when it is ready";

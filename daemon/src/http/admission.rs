@@ -1,4 +1,4 @@
-//! Admission of clients by a linked application, which is asked before they connect.
+//! Admission control by a linked server, which is asked before a client may connect.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -13,29 +13,30 @@ use crate::{
     protocol::poll_response::Rejection,
 };
 
-/// A client that may connect.
+/// Extra headers that result from admitting a client.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    /// Headers of its request by which the application knows it again.
+    /// Headers added to the client's handshake, by which the linked server recognizes it later.
     pub(super) request_headers: Vec<(String, String)>,
-    /// Headers of the answer.
+    /// Headers to add to the HTTP response.
     response_headers: Vec<(String, String)>,
 }
 
-/// Why one may not: the node's own reason, or the application's answer.
+/// Rejection of a client, either by the node or with a linked server's own response.
 pub(super) enum AdmissionError {
     Node(Rejection),
     LinkedServer(Response<Full<Bytes>>),
 }
 
 impl Admission {
-    /// Adds to an answer what the application sends along.
+    /// Adds the linked server's headers to a response.
     pub(super) fn add_response_headers(&self, response_headers: &mut HeaderMap) {
         append_headers(response_headers, &self.response_headers);
     }
 }
 
-/// Asks the application of a client whether it may connect, if that wants to be asked.
+/// Asks a linked server whether `client` may connect. Admits the client if no server checks
+/// admission.
 pub(super) async fn admit(
     ctx: &PublicContext,
     client: &ConnectionInfo,
@@ -64,7 +65,8 @@ pub(super) async fn admit(
     Err(AdmissionError::LinkedServer(response))
 }
 
-/// Adds headers, but for those of the connection, which has its own.
+/// Appends `extra` to `headers`, skipping invalid headers and those that control the connection or
+/// framing.
 fn append_headers(headers: &mut HeaderMap, extra: &[(String, String)]) {
     for (name, value) in extra {
         let name = HeaderName::try_from(name);

@@ -1,6 +1,6 @@
-//! Files of a page that are built into the program.
+//! Web assets that are embedded in the binary.
 
-/// Where a file is served, what it is, and its text.
+/// URL path, content type and contents of an embedded file.
 pub(crate) type EmbeddedFile = (&'static str, &'static str, &'static str);
 
 pub(crate) const HTML: &str = "text/html; charset=utf-8";
@@ -8,7 +8,8 @@ pub(crate) const CSS: &str = "text/css; charset=utf-8";
 pub(crate) const SCRIPT: &str = "text/javascript; charset=utf-8";
 pub(crate) const SVG: &str = "image/svg+xml";
 
-/// [`File`]s of the folder `page` beside the caller: path, kind and name of each.
+/// Embeds files from the `page` directory next to the caller. Each entry gives the URL path,
+/// content type and file name.
 macro_rules! files {
     ($($path:literal => $kind:expr, $file:literal;)*) => {
         &[$(($path, $kind, include_str!(concat!("page/", $file)))),*]
@@ -17,23 +18,24 @@ macro_rules! files {
 
 pub(crate) use files;
 
-/// The file that is served at a path.
+/// Returns the file served at `path`.
 pub(crate) fn find(files: &[EmbeddedFile], path: &str) -> Option<EmbeddedFile> {
     files.iter().find(|(known, ..)| *known == path).copied()
 }
 
-/// What holds for each page that is built in.
+/// Checks shared by the tests of all embedded pages.
 #[cfg(test)]
 pub(crate) mod tests {
     use super::{EmbeddedFile, SCRIPT, find};
 
-    /// The parts of a text between two marks.
+    /// Returns each substring of `text` between `before` and the next `end`.
     pub(crate) fn substrings_between<'t>(text: &'t str, before: &str, end: char) -> Vec<&'t str> {
         let parts = text.split(before).skip(1);
         parts.map(|part| part.split(end).next().unwrap()).collect()
     }
 
-    /// Whatever a page in the folder `root` names is served, and its policy needs no exception.
+    /// Asserts that everything the page at `root` references is served, and that it needs no
+    /// exception from its content security policy.
     pub(crate) fn assert_self_contained(files: &[EmbeddedFile], root: &str) {
         let text = |path: &str| {
             let found = find(files, path);

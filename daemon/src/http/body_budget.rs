@@ -1,40 +1,42 @@
-//! Room for the bodies of all requests together: each alone is bounded, and many at once would still
-//! fill the memory. Beyond the bound callers wait, and their bytes with them.
+//! Memory budget shared by all request bodies of a listener.
+//!
+//! Each body is limited in size, but many at once could still exhaust memory. When the budget is
+//! used up, requests wait without being read, which applies backpressure to their senders.
 
 use std::{sync::Arc, time::Duration};
 
 use hyper::body::Body;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Bytes for large bodies at once. What is made of them takes some times as much.
+/// Total size of the large bodies held at once. Processing them takes a few times as much memory.
 const BUDGET_BYTES: usize = 128 << 20;
 
-/// The unit that room is given out in.
+/// Granularity in which the budget is allocated.
 const BYTES_PER_PERMIT: usize = 1 << 10;
 
-/// A smaller body takes no room, so that nobody with little to say waits.
+/// Bodies up to this size bypass the budget, so small requests never wait.
 const MAX_UNBUDGETED_BYTES: usize = 64 << 10;
 
-/// How long a caller waits for room: as long as a body may take.
+/// Maximum time to wait for budget. Equal to the timeout for reading a body.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The room of one listener; clones share it.
+/// The body memory budget of one listener. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct BodyBudget {
     permits: Arc<Semaphore>,
     acquire_timeout: Duration,
 }
 
-/// The room that a body takes, until it is dropped.
+/// A body's share of the budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct BodyPermit(Option<OwnedSemaphorePermit>);
 
-/// There was no room for too long.
+/// Error returned when no budget became available in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BudgetExhausted;
 
 impl BodyBudget {
-    /// Room for bodies of at most `limit` bytes each.
+    /// Creates a budget for bodies of up to `limit` bytes each.
     pub(crate) fn new(limit: usize) -> Self {
         let permits = Arc::new(Semaphore::new(
             BUDGET_BYTES.max(limit).div_ceil(BYTES_PER_PERMIT),
@@ -45,8 +47,8 @@ impl BodyBudget {
         }
     }
 
-    /// Waits for room for a body of at most `limit` bytes. One that does not tell its length may have
-    /// all of them, until it is there.
+    /// Waits for enough budget for `body`. A body of unknown length reserves the full `limit` until
+    /// it has been read.
     pub(crate) async fn acquire(
         &self,
         body: &impl Body,
@@ -70,7 +72,7 @@ impl BodyBudget {
 }
 
 impl BodyPermit {
-    /// The body is there: what it did not need is free again.
+    /// Releases the part of the reservation that a body of `len` bytes does not need.
     pub(crate) fn shrink(&mut self, len: usize) {
         let needed = match len {
             ..=MAX_UNBUDGETED_BYTES => 0,
@@ -111,7 +113,7 @@ mod tests {
         let (third, ()) = tokio::join!(budget.acquire(&large, BUDGET_BYTES / 2), async {
             drop(one)
         });
-        // It said that it would be long.
+        // The body turned out smaller than it declared.
         third.unwrap().shrink(10);
         assert!(budget.acquire(&large, BUDGET_BYTES / 2).await.is_ok());
     }

@@ -1,5 +1,5 @@
-//! The browser client of an installed `socket.io-client`, served where Socket.IO serves it. Its
-//! files are the operator's own; none of them are part of this program.
+//! Serves the browser bundles of an installed `socket.io-client` at the same paths as Socket.IO
+//! does. The operator supplies the files; none are shipped with this program.
 
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use super::public::PublicRequest;
 use crate::files::ignore_not_found;
 
-/// The files that Socket.IO serves; each may have a source map.
+/// File names that Socket.IO serves. Each may have a source map.
 const BUNDLE_NAMES: [&str; 4] = [
     "socket.io.js",
     "socket.io.min.js",
@@ -29,12 +29,12 @@ struct CachedFile {
     content_type: &'static str,
 }
 
-/// The files, by path. Empty where no folder is configured.
+/// The client bundles by URL path. Empty if no directory is configured.
 #[derive(Debug, Default)]
 pub struct ClientFiles(BTreeMap<String, CachedFile>);
 
 impl ClientFiles {
-    /// Reads the `dist` folder of an installed `socket.io-client`; they will be below `path`.
+    /// Loads the `dist` directory of an installed `socket.io-client`, to be served under `path`.
     pub fn load(dir: &Path, path: &str) -> io::Result<Self> {
         let mut files = BTreeMap::new();
         for name in BUNDLE_NAMES
@@ -51,12 +51,12 @@ impl ClientFiles {
         Ok(Self(files))
     }
 
-    /// Whether a path names one of the files.
+    /// Returns whether a file is served at `path`.
     pub fn has_path(&self, path: &str) -> bool {
         self.0.contains_key(path)
     }
 
-    /// Answers a request for one of the files.
+    /// Responds with the requested file, or with 304 if the client's cached copy is current.
     pub fn reply(&self, request: &PublicRequest) -> Response<Full<Bytes>> {
         let Some(file) = self.0.get(&request.path) else {
             return super::public::not_found();

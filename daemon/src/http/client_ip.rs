@@ -1,10 +1,13 @@
-//! Where a request really came from, when trusted proxies stand in between (RFC 7239 and the older
-//! `X-Forwarded-*`). Pure.
+//! Determines the client's address behind trusted proxies, from RFC 7239 `ForwardedEmit` and the
+//! older `X-Forwarded-*` headers. Pure.
 //!
-//! Anyone can send these headers, so they are read only from a trusted peer, and from the right:
-//! each proxy appends whom it heard from, so an entry is believed as long as the one that wrote it
-//! is trusted. A proxy usually writes some of these headers and lets a client's own copy of the others
-//! through. The settings may say which one is the proxy's; else those that are there must agree.
+//! Anyone can send these headers, so they are used only if the peer is trusted, and are read from
+//! right to left. Each proxy appends the address that it received the request from, so an entry is
+//! valid as long as the proxy that wrote it is trusted.
+//!
+//! A proxy typically sets some of these headers and passes the client's own copies of the others
+//! through. The settings can name the header that the proxy sets; otherwise all headers that are
+//! present must agree.
 
 use hyper::HeaderMap;
 use hyper::header::{FORWARDED, HeaderName};
@@ -14,34 +17,35 @@ use std::net::{IpAddr, SocketAddr};
 use crate::config::ClientIpHeader;
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// It has one address, that of whoever spoke to the proxy.
+/// Holds a single address: that of the proxy's direct peer.
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-/// What ends a name or a bare value of `Forwarded`.
+/// Characters that end a name or an unquoted value in `ForwardedEmit`.
 const FORWARDED_DELIMITERS: [char; 4] = ['=', '"', ',', ';'];
 
-/// Whose headers are believed, and which.
+/// The proxies whose forwarding headers are trusted, and which header to use.
 #[derive(Clone, Debug)]
 pub struct TrustedProxies {
-    /// The proxies.
+    /// Networks of the trusted proxies.
     pub proxies: Vec<IpNet>,
-    /// The header in which they name the client.
+    /// Header in which the proxies report the client's address.
     pub header: ClientIpHeader,
 }
 
-/// Headers of a trusted proxy name different clients, and nobody has said which are its own.
+/// Error returned when forwarding headers disagree about the client, and no header is configured as
+/// authoritative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConflictingHeaders;
 
 impl TrustedProxies {
-    /// Whether `ip` is one of the trusted proxies; an IPv4 address may come as IPv4-mapped IPv6.
+    /// Returns whether `ip` is a trusted proxy. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
         self.proxies.iter().any(|net| net.contains(&ip))
     }
 
-    /// The client's address: the first from the right that is not a trusted proxy, or the last that can
-    /// be believed.
+    /// Returns the client's address: the rightmost entry that is not a trusted proxy, or else the
+    /// last valid one.
     pub fn client_ip(
         &self,
         peer: IpAddr,
@@ -77,21 +81,22 @@ impl TrustedProxies {
         }
         let real = last_address(&X_REAL_IP);
         match (forwarded_chain.or(xff_chain), real) {
-            // A proxy behind another one names that.
+            // Behind another proxy, `X-Real-IP` names that proxy, so it only has to be in the
+            // chain.
             (Some(chain), Some(real)) if !chain.contains(&real) => Err(ConflictingHeaders),
             (Some(chain), _) => Ok(farthest(&chain)),
             (None, real) => Ok(real.unwrap_or(peer)),
         }
     }
 
-    /// Whether the client spoke TLS, if a trusted proxy says so either way.
+    /// Returns whether the client used TLS, or `None` if no trusted proxy reports the scheme.
     pub fn client_tls(&self, peer: IpAddr, headers: &HeaderMap) -> Option<bool> {
         let peer = peer.to_canonical();
         if !self.contains(peer) {
             return None;
         }
         let from_xfp = || header_entries(headers, &X_FORWARDED_PROTO).pop();
-        // Said by the proxy that named the client, as others may speak plain HTTP to one another.
+        // Use the element that names the client, since proxies may use plain HTTP among themselves.
         let elements = parse_forwarded(headers);
         let from_forwarded = || {
             let chain = self.forwarded_chain(peer, &elements);
@@ -114,12 +119,12 @@ impl TrustedProxies {
         }
     }
 
-    /// The way as `Forwarded` has it.
+    /// Returns the chain of addresses according to `ForwardedEmit`.
     fn forwarded_chain(&self, peer: IpAddr, elements: &[ForwardedElement<'_>]) -> Vec<IpAddr> {
         self.chain(peer, elements.iter().map(|it| it.parameter("for")))
     }
 
-    /// The way as `X-Forwarded-For` has it.
+    /// Returns the chain of addresses according to `X-Forwarded-For`.
     fn xff_chain(&self, peer: IpAddr, headers: &HeaderMap) -> Vec<IpAddr> {
         self.chain(
             peer,
@@ -129,7 +134,8 @@ impl TrustedProxies {
         )
     }
 
-    /// Goes from proxy to proxy, nearest first, until one is not trusted or not understood.
+    /// Follows the hops from `peer` outwards, up to the first untrusted address or before the first
+    /// invalid one.
     fn chain<'a>(
         &self,
         peer: IpAddr,
@@ -149,12 +155,12 @@ impl TrustedProxies {
     }
 }
 
-/// The farthest that can be believed.
+/// Returns the last address of a chain, which is taken as the client's.
 fn farthest(chain: &[IpAddr]) -> IpAddr {
     *chain.last().expect("a way begins with the peer")
 }
 
-/// The headers that are there of those that may name the client.
+/// Lists the forwarding headers present in a request, for the log.
 pub fn header_names(headers: &HeaderMap) -> String {
     let usual = [FORWARDED, X_FORWARDED_FOR, X_REAL_IP];
     let header_names = usual.iter().filter(|name| headers.contains_key(*name));
@@ -162,8 +168,8 @@ pub fn header_names(headers: &HeaderMap) -> String {
     header_names.join(" and ")
 }
 
-/// An address as proxies write it: bare, with a port, in brackets. `unknown` and made-up names are
-/// none.
+/// Parses an address that may have a port or brackets. Returns `None` for `unknown` and obfuscated
+/// identifiers.
 fn parse_address(text: &str) -> Option<IpAddr> {
     let bracketed = text
         .strip_prefix('[')
@@ -178,8 +184,8 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     ip.map(|ip: IpAddr| ip.to_canonical())
 }
 
-/// The entries of an `X-Forwarded-*` header over all its lines. A line that is not text stands as
-/// an empty entry: it must not make the one before it look nearer.
+/// Returns the entries of an `X-Forwarded-*` header across all its lines. A line that is not text
+/// becomes an empty entry, so that earlier entries do not move closer to the trusted end.
 fn header_entries<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Vec<&'a str> {
     let lines = headers.get_all(name).iter();
     let texts = lines.map(|line| line.to_str().unwrap_or_default());
@@ -195,8 +201,8 @@ fn unquote(text: &str) -> &str {
         .unwrap_or(text)
 }
 
-/// What one proxy says in `Forwarded`: names and values, unquoted. Escapes are left as they are: no
-/// address and no protocol has one.
+/// One proxy's parameters in a `ForwardedEmit` header, unquoted. Escapes are not decoded, since no
+/// address or scheme contains any.
 #[derive(Debug, Default)]
 struct ForwardedElement<'a>(Vec<(&'a str, &'a str)>);
 
@@ -209,7 +215,7 @@ impl<'a> ForwardedElement<'a> {
     }
 }
 
-/// The elements of `Forwarded` over all its lines. A malformed line stands as an empty element.
+/// Parses all lines of the `ForwardedEmit` header. A malformed line becomes one empty element.
 fn parse_forwarded(headers: &HeaderMap) -> Vec<ForwardedElement<'_>> {
     let lines = headers.get_all(FORWARDED).iter();
     let elements = lines.map(|line| line.to_str().ok().and_then(elements));
@@ -218,8 +224,9 @@ fn parse_forwarded(headers: &HeaderMap) -> Vec<ForwardedElement<'_>> {
         .collect()
 }
 
-/// Strict, as a quote that a client leaves open would swallow what the proxy appends: after a
-/// closing quote there must be a separator, which no quoted address begins with.
+/// Parses one `ForwardedEmit` line strictly, so that a client's unclosed quote cannot swallow what
+/// the proxy appends. A closing quote must be followed by a separator, which no quoted address
+/// starts with.
 fn elements(line: &str) -> Option<Vec<ForwardedElement<'_>>> {
     let mut elements = vec![ForwardedElement::default()];
     let mut rest = line.trim_start();
@@ -238,7 +245,7 @@ fn elements(line: &str) -> Option<Vec<ForwardedElement<'_>>> {
     Some(elements)
 }
 
-/// Takes one `name=value` off the front; the value unquoted.
+/// Parses a leading `name=value`. Returns the name, the unquoted value and the remaining text.
 fn parse_pair(text: &str) -> Option<(&str, &str, &str)> {
     let (name, rest) = text
         .split_once('=')

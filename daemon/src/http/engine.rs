@@ -1,5 +1,5 @@
-//! Engine.IO over HTTP: handshakes, polls, posts, upgrades. Bodies and order of checks are those
-//! of Engine.IO 4; see `docs/WEBSOCKET_API.md`.
+//! The Engine.IO HTTP endpoint: handshakes, polls, posts and upgrades. Response bodies and the
+//! order of checks match Engine.IO 4; see `docs/WEBSOCKET_API.md`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,13 +37,13 @@ use crate::{
     shard::{connection::RateLimitClass, polling},
 };
 
-/// How long a client is asked to stay away from a node that is full or leaving.
+/// `Retry-After` for clients of a node that is full or draining.
 const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How long the body of a request may take to arrive.
+/// Time allowed for a request body to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The answer; `upgrade` if the request asked for a WebSocket.
+/// Builds the HTTP response for a rejection. `upgrade` is set if the request was for a WebSocket.
 fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Bytes>> {
     let (code, message) = match rejection {
         Rejection::UnknownTransport => (0, "Transport unknown"),
@@ -92,14 +92,14 @@ fn rejection_response(rejection: Rejection, upgrade: bool) -> Response<Full<Byte
     response
 }
 
-/// What the query of a request says.
+/// Engine.IO parameters from the query string.
 #[derive(Debug, Default)]
 struct Query {
     version: Option<String>,
     transport: Option<String>,
     sid: Option<String>,
     recovery: bool,
-    /// What the application has said of a client that is about to connect.
+    /// Result of the linked server's admission check, for a handshake.
     admission: Admission,
 }
 
@@ -124,7 +124,7 @@ impl Query {
     }
 }
 
-/// Answers a request on an Engine.IO path.
+/// Handles a request to an Engine.IO path.
 pub(crate) async fn handle_request(
     ctx: &PublicContext,
     client: &ClientInfo,
@@ -142,7 +142,7 @@ pub(crate) async fn handle_request(
     }
 }
 
-/// What a request asks for, and what the application says of it if it is a client's first.
+/// Parses the query and, for a handshake, asks the linked server to admit the client.
 async fn parse_and_admit<B>(
     ctx: &PublicContext,
     client: &ClientInfo,
@@ -170,8 +170,8 @@ impl AdmissionError {
     }
 }
 
-/// Decides over a request for a WebSocket: the answer, and what the WebSocket is for unless that is
-/// a refusal.
+/// Handles a WebSocket request. Returns the response and, unless it is a rejection, what to attach
+/// the WebSocket to.
 pub(crate) async fn upgrade<B>(
     ctx: &PublicContext,
     client: &ClientInfo,
@@ -192,7 +192,7 @@ pub(crate) async fn upgrade<B>(
     }
 }
 
-/// The answer to a page that may not connect.
+/// Returns the response for a request from a disallowed origin.
 pub(crate) fn forbidden_response<B>(request: &Request<B>) -> Response<Full<Bytes>> {
     rejection_response(Rejection::Forbidden, upgrade::is_upgrade(request.headers()))
 }
@@ -231,7 +231,7 @@ async fn serve(
     Ok(response)
 }
 
-/// The transport that a request names, if it is offered.
+/// Returns the requested transport, or an error if it is unknown or disabled.
 fn offered_transport(
     ctx: &PublicContext,
     client: &ClientInfo,
@@ -249,7 +249,8 @@ fn offered_transport(
     }
 }
 
-/// Whether a request may open a connection; `carrier` is what it came by.
+/// Validates the method, transport and protocol version of a handshake. `actual_transport` is the
+/// one that the request arrived on.
 fn validate_handshake<B>(
     client: &ClientInfo,
     query: &Query,
@@ -270,7 +271,7 @@ fn validate_handshake<B>(
     Ok(())
 }
 
-/// A request for a WebSocket: for a new connection, or for one that polls.
+/// Accepts a WebSocket, either for a new connection or as the upgrade of a polling one.
 async fn accept_websocket<B>(
     ctx: &PublicContext,
     client: &ClientInfo,
@@ -287,7 +288,7 @@ async fn accept_websocket<B>(
         let response = upgrade::accept(request.headers()).ok_or(Rejection::BadRequest)?;
         let purpose = match location {
             ConnectionLocation::Local(_) => UpgradeTarget::Upgrade { sid },
-            // Few need it, and its state is not small.
+            // Boxed because this future is large and rarely needed.
             ConnectionLocation::Remote(boot) => Box::pin(tunnel(ctx, boot, &sid)).await?,
         };
         return Ok((response, purpose));
@@ -303,18 +304,19 @@ async fn accept_websocket<B>(
     Ok((response, purpose))
 }
 
-/// The way of a WebSocket to the peer that holds its connection.
+/// Opens a tunnel for a WebSocket to the peer that owns its connection.
 async fn tunnel(ctx: &PublicContext, boot: BootTag, sid: &str) -> Result<UpgradeTarget, Rejection> {
     let node = &ctx.state.node;
     if node.is_draining() {
-        // It goes on to poll, through another node.
+        // The client keeps polling, through another node.
         return Err(Rejection::ShuttingDown);
     }
     let tunnel = node.relay.open_tunnel(boot, sid).await?;
     Ok(UpgradeTarget::Tunnel(Box::new(tunnel)))
 }
 
-/// A poll or a post of a connection that exists, on this shard, another one, or another node.
+/// Handles a poll or POST for an existing connection, which may be on this shard, another shard or
+/// another node.
 async fn serve_existing(
     ctx: &PublicContext,
     client: &ClientInfo,
@@ -375,7 +377,8 @@ async fn serve_existing(
     }
 }
 
-/// Whether a new connection may open, and on what terms.
+/// Checks the node's phase, connection limit and per-address rate for a new connection. Returns its
+/// rate limit class.
 fn check_limits(ctx: &PublicContext, client: &ClientInfo) -> Result<RateLimitClass, Rejection> {
     let node = &ctx.state.node;
     if node.is_draining() {
@@ -393,7 +396,7 @@ fn check_limits(ctx: &PublicContext, client: &ClientInfo) -> Result<RateLimitCla
     }
     match node.limits.check_handshake(client.ip, now_ms()) {
         Ok(()) => Ok(RateLimitClass::Counted),
-        // One that lost its connection here may be coming back.
+        // Make an exception for a client that lost its connection here and may be recovering it.
         Err(_) if node.recovery.reconnect_allowance().redeem(client.ip) => {
             Ok(RateLimitClass::RecoveryOnly)
         }
@@ -432,9 +435,11 @@ fn build_handshake<B>(
     }
 }
 
-/// Whether a client goes on after a close frame. Java's and Android's, which use OkHttp, read no
-/// further, and .NET's takes no notice: both stay away until their heartbeat fails. .NET's is known by
-/// saying nothing of itself.
+/// Returns whether the client reconnects promptly after a close frame.
+///
+/// The Java and Android clients (OkHttp) stop reading, and the .NET client ignores the frame, so
+/// both stay away until their heartbeat times out. The .NET client is recognized by its lack of
+/// identifying headers.
 fn reads_close_frame(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).map(HeaderValue::as_bytes);
     let is_named = agent.is_some()
@@ -443,14 +448,14 @@ fn reads_close_frame(headers: &HeaderMap) -> bool {
     is_named && !agent.is_some_and(|agent| agent.starts_with(b"okhttp/"))
 }
 
-/// Whether a client reads any number of packets in an answer. Browsers do, which name their languages,
-/// and the JavaScript client elsewhere.
+/// Returns whether the client accepts any number of packets in a poll response. This holds for
+/// browsers, recognized by `Accept-Language`, and for the JavaScript client under Node.js.
 fn accepts_unlimited_packets(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT);
     headers.contains_key(ACCEPT_LANGUAGE) || agent.is_some_and(|it| it == "node-XMLHttpRequest")
 }
 
-/// A request's body, up to a length.
+/// Reads a request body of at most `limit` bytes, with a timeout.
 pub(crate) async fn body(request: Request<Incoming>, limit: usize) -> Result<Bytes, Rejection> {
     if request.body().size_hint().lower() > limit as u64 {
         return Err(Rejection::TooLarge);
@@ -491,7 +496,7 @@ fn status(status: StatusCode) -> Response<Full<Bytes>> {
     response
 }
 
-/// A refusal for now: the client may come back after a while.
+/// Builds the response for a temporary rejection, with a `Retry-After` header.
 fn retry_later_response(
     status: StatusCode,
     code: &str,

@@ -1,8 +1,8 @@
-//! The first request of a TCP connection, looked at before hyper is asked for.
+//! Fast path for the first request of a TCP connection, which bypasses hyper.
 //!
-//! Most connections are WebSockets from their first request on. For those the shard needs no more
-//! than this head, read into a buffer that all its connections share. All else goes to hyper,
-//! together with the bytes that were read.
+//! Most connections start with a WebSocket handshake. For those, the shard only needs the request
+//! head, which is read into a buffer shared by all its connections. Anything else is passed to
+//! hyper together with the bytes already read.
 
 use std::{
     io,
@@ -22,19 +22,20 @@ use tokio::{
 
 use super::upgrade::is_upgrade;
 
-/// Headers that are looked at; browsers send about fifteen. A request with more goes to hyper.
+/// Maximum number of headers on the fast path. Browsers send about fifteen; a request with more
+/// goes to hyper.
 const MAX_HEADERS: usize = 64;
 
-/// What a connection began with.
+/// Result of the first read from a connection.
 pub(crate) struct FirstRead {
-    /// What was read.
+    /// The bytes that were read.
     pub(crate) bytes: Bytes,
-    /// The request, if it is a whole one for a WebSocket, and the length of its head.
+    /// The request and the length of its head, if the bytes contain a complete WebSocket handshake.
     pub(crate) websocket: Option<(Box<Request<()>>, usize)>,
 }
 
 impl FirstRead {
-    /// Looks at what the first read brought. A head has at most `limit` bytes.
+    /// Parses the first bytes of a connection. The request head must fit in `limit` bytes.
     pub(crate) fn parse(bytes: &[u8], limit: usize) -> Self {
         let head = parse_websocket_request(&bytes[..bytes.len().min(limit)]);
         Self {
@@ -44,7 +45,8 @@ impl FirstRead {
     }
 }
 
-/// The request and the length of its head. What is not plainly right is left to hyper to refuse.
+/// Parses a WebSocket handshake and returns it with the length of its head. Returns `None` for
+/// anything unusual, which hyper then handles or rejects.
 fn parse_websocket_request(bytes: &[u8]) -> Option<(Request<()>, usize)> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
@@ -66,7 +68,7 @@ fn parse_websocket_request(bytes: &[u8]) -> Option<(Request<()>, usize)> {
     (!has_body && is_upgrade(header_map)).then_some((request, length))
 }
 
-/// The head of an answer that has no body.
+/// Encodes the status line and headers of a response without a body.
 pub(crate) fn encode_response_head<B>(response: &Response<B>) -> Bytes {
     let status = response.status();
     let reason = status.canonical_reason().unwrap_or_default();
@@ -81,7 +83,7 @@ pub(crate) fn encode_response_head<B>(response: &Response<B>) -> Bytes {
     head.into()
 }
 
-/// A stream of which the first bytes have been read already.
+/// A stream that first yields bytes that were already read from it.
 pub(crate) struct PrefixedStream<S = TcpStream> {
     pub(crate) bytes: Bytes,
     pub(crate) stream: S,
@@ -100,7 +102,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PrefixedStream<S> {
         buf.put_slice(&self.bytes[..len]);
         self.bytes.advance(len);
         if self.bytes.is_empty() {
-            // An empty rest would keep the whole.
+            // An empty slice would keep the whole allocation alive.
             self.bytes = Bytes::new();
         }
         Poll::Ready(Ok(()))

@@ -14,28 +14,29 @@ use super::public::json_response;
 use crate::{node::Node, shard::context::Phase};
 pub(crate) use monitor::run as monitor;
 
-/// Time for which a fault that every failover causes briefly must last to be reported.
+/// Minimum duration of a fault before it is reported, since every failover causes some faults
+/// briefly.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// How a node is.
+/// Overall health of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// All is well.
+    /// The node is healthy.
     Ok,
-    /// It serves, but something that it needs fails.
+    /// The node is serving, but a dependency is failing.
     Degraded,
-    /// A part of it, such as storage or one shard, does not answer.
+    /// A component, such as storage or a shard, is not responding.
     Stuck,
-    /// It does not serve yet.
+    /// The node is not serving yet.
     Starting,
-    /// It moves its clients away.
+    /// The node is moving its clients away before shutdown.
     Draining,
-    /// It cannot keep what it must keep.
+    /// Storage has failed, so the node cannot persist data.
     Failed,
 }
 
-/// The question that a health route answers with its status code.
+/// The kind of health check, which determines the HTTP status code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
     /// Whether the node should get traffic.
@@ -48,18 +49,18 @@ pub(crate) enum Probe {
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) status: Status,
-    /// Why the node is degraded, or still starting.
+    /// Reasons why the node is degraded or still starting.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) reasons: Vec<&'static str>,
 }
 
-/// The name of a reason, and whether it applies.
+/// The name of a reason, and a function that checks whether it applies.
 type Reason = (&'static str, fn(&Node) -> bool);
 
-/// The reason of a node that waits for its cluster.
+/// Reason reported while the node is waiting to join its cluster.
 const NOT_JOINED: &str = "not_joined";
 
-/// Why a node that serves may be degraded.
+/// Reasons why a serving node can be degraded.
 const DEGRADATIONS: [Reason; 7] = [
     ("no_quorum", |node| {
         node.cluster_health.has_no_quorum.load(Relaxed)
@@ -94,7 +95,7 @@ pub(crate) fn all_reasons() -> impl Iterator<Item = &'static str> {
     names.chain([NOT_JOINED])
 }
 
-/// How the node is now.
+/// Returns the node's current status.
 pub fn status(node: &Node) -> Status {
     report(node).status
 }
@@ -123,7 +124,7 @@ pub(crate) fn report(node: &Node) -> Report {
     Report { status, reasons }
 }
 
-/// The response of a health route.
+/// Builds the response to a health check.
 pub(crate) fn respond(node: &Node, probe: Probe) -> Response<Full<Bytes>> {
     let report = report(node);
     let code = match (report.status, probe) {

@@ -1,5 +1,5 @@
-//! `POST /auth/login` and `POST /auth/logout` on the public listener, for pages without a backend
-//! of their own.
+//! `POST /auth/login` and `POST /auth/logout` on the public listener, for web apps without their
+//! own backend.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,13 +28,12 @@ const LOGOUT_PATH: &str = "/auth/logout";
 
 type LoginResponse = Response<Full<Bytes>>;
 
-/// Logs clients in and out.
+/// Handlers of the login and logout routes.
 #[derive(Clone)]
 pub struct LoginRoutes {
     accounts: Accounts,
-    /// Counts attempts.
+    /// Rate limits on login attempts.
     limits: Limits,
-    /// The name of the session cookie.
     cookie_name: Arc<str>,
 }
 
@@ -58,7 +57,8 @@ struct LogoutRequest {
 }
 
 impl LoginRoutes {
-    /// Logins to these accounts, counted against `limits`, kept in a cookie of this name.
+    /// Creates the routes. Attempts count against `limits`, and sessions are stored in the cookie
+    /// `cookie_name`.
     pub fn new(accounts: Accounts, limits: Limits, cookie_name: String) -> Self {
         Self {
             accounts,
@@ -67,12 +67,12 @@ impl LoginRoutes {
         }
     }
 
-    /// Whether a path is one of those answered here.
+    /// Returns whether `path` is the login or logout route.
     pub fn has_path(&self, path: &str) -> bool {
         path == LOGIN_PATH || path == LOGOUT_PATH
     }
 
-    /// Answers a request to such a path.
+    /// Handles a login or logout request.
     pub fn reply(&self, request: PublicRequest) -> BoxFuture<LoginResponse> {
         let this = self.clone();
         Box::pin(async move {
@@ -88,8 +88,7 @@ impl LoginRoutes {
     }
 
     async fn login(&self, request: &PublicRequest) -> LoginResponse {
-        // A form of another site cannot send this type, so it cannot log its visitor in as
-        // somebody else.
+        // Prevents login CSRF: a cross-site form cannot send this content type.
         if !is_json(&request.headers) {
             let message = "the Content-Type must be application/json";
             return error_response(
@@ -143,8 +142,8 @@ impl LoginRoutes {
         with_cookie(json_response(StatusCode::OK, body), &cookie)
     }
 
-    /// Ends the session that the body names, and that of the cookie. Which of them there were is
-    /// not told.
+    /// Revokes the session in the cookie and the one named in the body. The response does not
+    /// reveal whether either existed.
     async fn logout(&self, request: &PublicRequest) -> LoginResponse {
         let mut sessions = self.cookie_sessions(&request.headers);
         if !request.body.is_empty() {
@@ -168,7 +167,7 @@ impl LoginRoutes {
         )
     }
 
-    /// The sessions of the cookies with a right signature.
+    /// Returns the session ids of all correctly signed session cookies.
     fn cookie_sessions(&self, headers: &HeaderMap) -> Vec<(String, Option<String>)> {
         let header = cookies::header(headers).unwrap_or_default();
         let values = cookies::values(&header, &self.cookie_name);
@@ -177,7 +176,7 @@ impl LoginRoutes {
     }
 }
 
-/// Whether a request says that its body is JSON.
+/// Returns whether the request's `Content-Type` is JSON.
 pub(super) fn is_json(headers: &HeaderMap) -> bool {
     let given = headers
         .get(CONTENT_TYPE)

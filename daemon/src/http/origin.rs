@@ -1,8 +1,8 @@
-//! Which pages may talk to this node, and the CORS headers that tell their browsers. Pure.
+//! Origin checks and CORS headers. Pure.
 //!
-//! A browser names the page's origin and sends the user's cookies along, so a page of another site
-//! must not get in merely because its visitor has logged in here. What is not a browser sends no
-//! `Origin` and is not held up.
+//! A browser sends the user's cookies with cross-site requests, so a page on another site must not
+//! get access just because its visitor is logged in here. Clients other than browsers send no
+//! `Origin` and are always allowed.
 
 use hyper::HeaderMap;
 use hyper::header::{
@@ -14,30 +14,29 @@ use std::fmt::{self, Display, Formatter};
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-/// How long a browser may remember the answer to a preflight, in seconds.
+/// Time for which a browser may cache a preflight response, in seconds.
 const PREFLIGHT_MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 const PREFLIGHT_METHODS: HeaderValue = HeaderValue::from_static("GET, POST, OPTIONS");
-/// What `socket.io-client` and a login form need, for a preflight that does not name its headers.
+/// Headers allowed when a preflight lists none. Enough for `socket.io-client` and a login form.
 const PREFLIGHT_HEADERS: HeaderValue = HeaderValue::from_static("content-type");
 
 /// One entry of `http.origins`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OriginRule {
-    /// `*`: every origin, `null` included.
+    /// `*`: any origin, including `null`.
     Any,
-    /// `null`: what a browser says for a page without an origin, such as a file or a sandboxed
-    /// frame.
+    /// `null`: the origin that browsers send for local files and sandboxed frames.
     Null,
-    /// `file://`: what some programs say for a page that they load from disk.
+    /// `file://`: the origin that some programs send for a page loaded from disk.
     File,
-    /// `https://app.example.com`, and nothing else.
+    /// `https://app.example.com`: exactly this origin.
     Exact(WebOrigin),
-    /// `https://*.example.com`: every name below it, but not itself.
+    /// `https://*.example.com`: all subdomains, but not the domain itself.
     Subdomains(WebOrigin),
 }
 
-/// An origin as RFC 6454 serialises it, in lower case, without the scheme's own port. Clients that
-/// are no browsers name `ws` for `http`, and `wss` for `https`.
+/// An origin normalized as in RFC 6454: lower case, and without the default port. The schemes `ws`
+/// and `wss`, which non-browser clients send, become `http` and `https`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebOrigin {
     scheme: String,
@@ -45,7 +44,7 @@ pub struct WebOrigin {
     port: Option<u16>,
 }
 
-/// An entry that is no origin.
+/// Error for a string that is not a valid origin rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{0}` is no origin: allowed are `scheme://host` with an optional `:port` and no path, \
@@ -53,33 +52,33 @@ pub struct WebOrigin {
 )]
 pub struct OriginError(String);
 
-/// Which origins may talk to this node.
+/// The set of origins that may access this node.
 #[derive(Clone, Debug, Default)]
 pub struct OriginPolicy {
     rules: Vec<OriginRule>,
 }
 
-/// What is to be done with a request.
+/// Result of checking a request's origin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OriginVerdict {
-    /// No browser, or one that shows a page of this very host.
+    /// The request has no `Origin`, or is same-origin.
     Same,
-    /// A listed page of another site: answer with [`OriginVerdict::cors`].
+    /// An allowed cross-site origin. The response needs [`OriginVerdict::add_cors_headers`].
     Listed(HeaderValue),
-    /// To be answered with 403, and without CORS headers.
+    /// The origin is not allowed. Respond with 403 and no CORS headers.
     Rejected,
 }
 
 impl OriginPolicy {
-    /// A policy that lets pages of the same host in, and those that a rule names.
+    /// Creates a policy that allows same-origin requests and origins that match one of `rules`.
     pub fn new(rules: impl IntoIterator<Item = OriginRule>) -> Self {
         Self {
             rules: rules.into_iter().collect(),
         }
     }
 
-    /// Judges a request by its headers. `tls` says how the client reached the host it named: by
-    /// TLS to this node, or to a trusted proxy before it.
+    /// Checks a request's `Origin` header. `tls` is whether the client used TLS, to this node or to
+    /// a trusted proxy in front of it.
     pub fn check(&self, headers: &HeaderMap, tls: bool) -> OriginVerdict {
         let mut lines = headers.get_all(ORIGIN).iter();
         let Some(line) = lines.next() else {
@@ -108,18 +107,18 @@ impl OriginPolicy {
     }
 }
 
-/// A page that is refused, as the log may name it: what else its browser sent may be secret.
+/// Description of a rejected origin that is safe to log. Other request headers may contain secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RejectedOrigin {
     origin: Option<WebOrigin>,
-    /// What its request is for, as far as this node knows.
+    /// Scheme and host that the request was addressed to, as far as this node knows.
     host: Option<WebOrigin>,
-    /// Whether it would be of the same host, were it not for the scheme.
+    /// Whether the request would be same-origin if not for the scheme.
     pub differs_by_scheme: bool,
 }
 
 impl RejectedOrigin {
-    /// The page that sent a request; `tls` is as for [`OriginPolicy::check`].
+    /// Extracts the origin and host from a request. `tls` is as in [`OriginPolicy::check`].
     pub fn from_headers(headers: &HeaderMap, tls: bool) -> Self {
         let text = |name| {
             let value = headers.get(name)?;
@@ -153,13 +152,13 @@ impl Display for RejectedOrigin {
 }
 
 impl OriginVerdict {
-    /// Whether the request may go on.
+    /// Returns whether the request may proceed.
     pub fn is_allowed(&self) -> bool {
         *self != Self::Rejected
     }
 
-    /// Adds what a browser must see to give the answer to the page, and what keeps a cache from
-    /// giving it to another page.
+    /// Adds the CORS headers for an allowed cross-site origin, and `Vary: Origin` so that caches do
+    /// not serve the response to other origins.
     pub fn add_cors_headers(&self, response: &mut HeaderMap) {
         response.append(VARY, HeaderValue::from_static("Origin"));
         if let Self::Listed(origin) = self {
@@ -171,7 +170,7 @@ impl OriginVerdict {
         }
     }
 
-    /// Adds what answers a preflight, to go out with status 204 and no body.
+    /// Adds the headers of a preflight response, which should be sent with status 204 and no body.
     pub fn add_preflight_headers(&self, request: &HeaderMap, response: &mut HeaderMap) {
         self.add_cors_headers(response);
         if matches!(self, Self::Listed(_)) {
@@ -257,7 +256,7 @@ impl FromStr for WebOrigin {
 }
 
 impl WebOrigin {
-    /// Whether a page of this origin came from the host that the request names.
+    /// Returns whether this origin equals the request's scheme and `Host` header.
     fn matches_host(&self, host: Option<&str>, tls: bool) -> bool {
         let scheme = if tls { "https" } else { "http" };
         let named = host.and_then(|host| host_and_port(host, default_port(scheme)));
@@ -281,7 +280,7 @@ impl WebOrigin {
     }
 }
 
-/// Host in lower case and port, the default one left out.
+/// Splits an authority into its lower-case host and its port, omitting the default port.
 fn host_and_port(authority: &str, default: Option<u16>) -> Option<(String, Option<u16>)> {
     let end = authority.rfind(']').map_or(0, |bracket| bracket + 1);
     let (host, port) = match authority[end..].find(':') {

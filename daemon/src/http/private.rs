@@ -1,32 +1,33 @@
-//! The private listener: the HTTP API for backends and operators, health and metrics; and the admin
-//! socket, through which the command line reaches a running daemon.
+//! The private listener, which serves the HTTP API, health checks and metrics to backends and
+//! operators, and the admin socket, through which the command line reaches a running daemon.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `routes` | every route, as `routes.json` declares it |
-//! | `description` | PURE: the same as OpenAPI has it |
-//! | `fields`, `query` | PURE: what a request brings, each complaint naming its field |
-//! | `command` | PURE: an emit's JSON → what is to be sent |
-//! | `emit`, `stream` | one, many, and as many as the caller likes |
-//! | `body`, `lines` | a body as a whole, and as lines |
-//! | `repeats` | idempotency keys |
-//! | `typed` | emits of the trading profile |
-//! | `sessions`, `look`, `act` | sessions; rooms, sockets and users; acts on them |
-//! | `backends`, `hooks` | which servers are linked, and which URLs are told of clients |
-//! | `executors` | what programs that take orders to brokers say of themselves |
-//! | `backup` | the store as one file |
-//! | `link` | from a request to a linked backend |
-//! | `listen` | connections |
-//! | `plain` | short emits, answered before hyper is asked for |
-//! | `authorize`, `login` | who may ask: keys, and admins at the page |
-//! | `page` | the files of the admin page |
-//! | `overview` | what the page shows of the node |
-//! | `status`, `certificate` | detailed health, metrics; what of them is about TLS |
-//! | `figures` | PURE: tables of what Prometheus reads |
-//! | `reload` | the settings, read anew |
-//! | `cluster`, `slots`, `history` | the nodes; recoverable rooms; what one holds |
-//! | `finish` | work that is done though its caller has left |
-//! | `answer`, `refusal` | what goes back |
+//! | `routes` | the route table, declared in `routes.json` |
+//! | `openapi` | PURE: the OpenAPI document generated from it |
+//! | `fields`, `query` | PURE: parsing of JSON bodies and query strings |
+//! | `emit_command` | PURE: parsing of an emit's JSON |
+//! | `emit`, `stream` | single and batch emits; streamed emits |
+//! | `body`, `lines` | reading a body whole, or line by line |
+//! | `idempotency` | the idempotency cache |
+//! | `trading_routes` | emit routes of the trading profile |
+//! | `sessions` | creating and revoking sessions |
+//! | `inspect`, `socket_actions` | listing rooms, sockets and users; join, leave and disconnect |
+//! | `linked_servers`, `hooks` | status and metrics of linked servers and hooks |
+//! | `traders` | status reports of traders, and commands for them |
+//! | `backup` | streaming backup of the store |
+//! | `link` | WebSocket upgrade for linked servers |
+//! | `listener` | accepting and serving connections |
+//! | `fast_path` | fast path for small emits, bypassing hyper |
+//! | `authorize`, `login` | authorization by API key or admin session; admin login |
+//! | `admin_page` | static files of the admin page |
+//! | `overview` | data for the admin page's dashboard |
+//! | `status`, `certificate` | detailed health and metrics; those of TLS |
+//! | `metrics` | PURE: tables of metric definitions |
+//! | `reload` | reloading the settings |
+//! | `cluster`, `slots`, `history` | cluster status; history slots; a room's stored events |
+//! | `detached` | finishing work after its caller disconnects |
+//! | `response`, `error` | response and error types |
 
 mod admin_page;
 mod authorize;
@@ -97,38 +98,38 @@ use response::Response;
 use routes::{Operation, PathParams, Route};
 use status::ApiMetrics;
 
-/// What the API works on.
+/// Shared state of the private HTTP API.
 pub(crate) struct Api {
     pub(super) node: Arc<Node>,
     pub(super) accounts: Accounts,
-    /// Whom the public listener lets in.
+    /// Access policy of the public listener.
     access: Reloadable<AccessPolicy>,
-    /// The channels, whose rooms typed emits go to.
+    /// Configured channels, which determine the rooms of the trading routes.
     channels: Reloadable<BTreeMap<String, Channel>>,
-    /// The data folder, for backups.
+    /// Data directory, used for backups.
     data_dir: PathBuf,
-    /// Bytes in a body, or in a line of a stream.
+    /// Maximum size in bytes of a body, or of one line in a stream.
     body_limit: usize,
-    /// Bytes in the head of a request.
+    /// Maximum size in bytes of a request head.
     header_limit: usize,
-    /// Room for all of them.
+    /// Memory budget shared by all request bodies.
     body_budget: BodyBudget,
-    /// Emits that carried an idempotency key.
+    /// Idempotency cache for emits.
     idempotency: IdempotencyCache,
-    /// What was asked and how it went.
+    /// Request and emit counters.
     metrics: ApiMetrics,
-    /// What executors say of themselves.
+    /// Latest status report of each trader.
     traders: traders::TraderRegistry,
-    /// The path of Socket.IO on the public listener.
+    /// URL path of Socket.IO on the public listener.
     socket_io_path: String,
-    /// What a certificate from a CA is for, if there is to be one.
+    /// First domain of the ACME certificate, if ACME is configured.
     acme_domain: Option<String>,
-    /// The way to whoever reads the settings anew.
+    /// Channel to the task that reloads the settings.
     reload: Option<mpsc::Sender<reload::ReloadRequest>>,
 }
 
 impl Api {
-    /// The API of a node.
+    /// Creates the API for a node.
     pub(crate) fn new(
         node: Arc<Node>,
         accounts: Accounts,
@@ -155,7 +156,7 @@ impl Api {
     }
 }
 
-/// Answers a request on the private listener.
+/// Handles one request on the private listener.
 async fn serve_request(
     api: Arc<Api>,
     request: Request<Incoming>,
@@ -182,7 +183,7 @@ async fn serve_request(
     response
 }
 
-/// What is asked for, and by whom.
+/// A request that has been routed and authorized.
 struct ApiRequest {
     route: &'static Route,
     params: PathParams,
@@ -191,7 +192,7 @@ struct ApiRequest {
     peer: PeerInfo,
 }
 
-/// What a request asks for, if its key or its session allows it.
+/// Checks the size of the request head, finds the route, and authorizes the caller.
 async fn admit(api: &Api, head: &Parts, peer: PeerInfo) -> Result<ApiRequest, ApiError> {
     let headers = head
         .headers
@@ -261,17 +262,17 @@ async fn handle(
         authorize::log_admin_action(&principal, peer, route, target.as_deref(), &result);
         result
     };
-    // One that panics is a request that failed, not a connection.
+    // A panic fails only this request, not the connection.
     let work = DetachOnDrop::new(AssertUnwindSafe(work).catch_unwind());
     work.await.unwrap_or_else(|_| Err(ApiError::internal()))
 }
 
-/// Whether the key of a request has a scope.
+/// Checks that the request's API key has `scope`.
 async fn authorize(api: &Api, scope: Scope, headers: &HeaderMap) -> Result<(), ApiError> {
     Ok(authenticate(api, headers).await?.require(scope)?)
 }
 
-/// Whose key a request carries.
+/// Verifies the request's API key and returns its caller.
 async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Caller, KeyError> {
     let header = headers
         .get(AUTHORIZATION)
@@ -280,13 +281,13 @@ async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Caller, KeyError
     api.accounts.keys().verify(token, now_ms()).await
 }
 
-/// The token of `Bearer TOKEN` (RFC 6750); the scheme's case does not matter.
+/// Extracts the token from `Bearer TOKEN` (RFC 6750). The scheme is case-insensitive.
 fn bearer(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Does what is asked for at a route.
+/// Calls the handler for `operation`.
 async fn dispatch(
     api: &Arc<Api>,
     operation: Operation,
@@ -356,7 +357,7 @@ async fn dispatch(
     response.map(JsonResponse::http_response)
 }
 
-/// Emits what is the whole body of a request.
+/// Handles an emit route whose body has been read in full.
 async fn dispatch_emit(
     api: &Arc<Api>,
     operation: Operation,

@@ -1,7 +1,7 @@
-//! The PROXY protocol, versions 1 and 2: what a proxy that passes TCP through says before the client's
-//! first byte. Read only from proxies that are trusted, where the settings say that they send it.
+//! The PROXY protocol, versions 1 and 2, with which a TCP proxy sends the client's address ahead of
+//! its data. The header is read only from trusted proxies, and only if enabled in the settings.
 //!
-//! `header` is PURE: what the bytes mean. HAProxy's `doc/proxy-protocol.txt` is the specification.
+//! `header` is PURE and parses the bytes. The specification is HAProxy's `doc/proxy-protocol.txt`.
 
 mod header;
 
@@ -15,24 +15,24 @@ use tokio::{
 use super::serve::Peer;
 use header::{HeaderError, ProxyHeader, V1_MAX_LEN};
 
-/// How long a proxy may take for it.
+/// Time that a proxy has to send the header.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a connection of a proxy cannot be served.
+/// Error from reading a PROXY protocol header.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProxyReadError {
-    /// It ended before its first byte, or had none in time: a look whether the port is open.
+    /// The connection closed or timed out before its first byte, as a TCP health check does.
     #[error("it said nothing")]
     NoData,
-    /// It ended within the header, or that had no end in time.
+    /// The connection closed or timed out in the middle of the header.
     #[error("its header did not end")]
     Truncated,
-    /// What it said is not allowed.
+    /// The header is missing or invalid.
     #[error(transparent)]
     Invalid(#[from] HeaderError),
 }
 
-/// Takes the header off a stream of `proxy`, and no byte more. Gives who speaks from there on.
+/// Reads exactly the header from a connection of `proxy`, and returns the peer that it describes.
 pub(super) async fn read_peer(
     stream: &mut (impl AsyncRead + Unpin),
     proxy: SocketAddr,
@@ -48,18 +48,19 @@ pub(super) async fn read_peer(
     Ok(Peer {
         address: client.unwrap_or(proxy),
         secure,
-        // HAProxy also passes clients through whom it cannot name: these would name themselves.
+        // HAProxy also passes on clients whose address it cannot report. They must not be able to
+        // supply their own.
         may_forward: client.is_some(),
     })
 }
 
-/// Whether a connection that begins so begins with a header.
+/// Returns whether `bytes` start like a PROXY protocol header.
 pub(super) fn starts_with_header(bytes: &[u8]) -> bool {
     const MIN_PREFIX_LEN: usize = 6;
     bytes.len() >= MIN_PREFIX_LEN && header::is_valid_prefix(bytes)
 }
 
-/// Reads a header into `head`, of which each byte is known to belong to it before it is read.
+/// Reads a header into `head`, without ever reading past its end.
 async fn read_header(
     stream: &mut (impl AsyncRead + Unpin),
     head: &mut Vec<u8>,

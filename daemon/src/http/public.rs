@@ -1,4 +1,4 @@
-//! The public listener: Socket.IO, health, and what the application adds.
+//! Routing on the public listener: Socket.IO, health checks, and the application's routes.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -25,10 +25,10 @@ use crate::{
     rejection_log::{self, Cause},
 };
 
-/// Bytes in the body of a request to one of the application's own routes.
+/// Maximum body size for the application's routes.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
-/// Where a request came from, as far as trusted proxies tell.
+/// The client behind a request, taking trusted proxies into account.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientInfo {
     /// The client's address.
@@ -37,32 +37,31 @@ pub struct ClientInfo {
     pub secure: bool,
 }
 
-/// A request to one of the application's own routes.
+/// A request to one of the application's routes, with its body already read.
 #[derive(Debug)]
 pub struct PublicRequest {
-    /// Its method.
+    /// HTTP method.
     pub method: Method,
-    /// Its path.
+    /// URL path, without the query.
     pub path: String,
-    /// Its headers.
+    /// Request headers.
     pub headers: HeaderMap,
-    /// Its body.
+    /// Request body.
     pub body: Bytes,
-    /// Where it came from.
+    /// The client that sent the request.
     pub client: ClientInfo,
 }
 
-/// What the application serves on the public listener beside Socket.IO and health. Runs on the
-/// control plane.
+/// Routes that the application adds to the public listener. They run on the control plane.
 pub trait AppRoutes: Send + Sync + 'static {
-    /// Whether there is anything at a path.
+    /// Returns whether the application serves `path`.
     fn has_path(&self, path: &str) -> bool;
 
-    /// Answers a request to such a path.
+    /// Handles a request to one of those paths.
     fn reply(&self, node: Arc<Node>, request: PublicRequest) -> BoxFuture<Response<Full<Bytes>>>;
 }
 
-/// Answers a request on the public listener.
+/// Handles a request on the public listener.
 pub(crate) async fn reply(
     ctx: &PublicContext,
     peer: Peer,
@@ -109,8 +108,9 @@ pub(crate) async fn reply(
     reply
 }
 
-/// Decides over a request for a WebSocket of which only the head is known: the answer, and what the
-/// WebSocket is for unless that is a refusal. Nothing if it is for another than Socket.IO's path.
+/// Handles a WebSocket handshake from the fast path. Returns the response and, unless it is a
+/// rejection, what to attach the WebSocket to. Returns `None` if the path is not an Engine.IO
+/// endpoint.
 pub(crate) async fn upgrade(
     ctx: &PublicContext,
     peer: Peer,
@@ -131,16 +131,16 @@ pub(crate) async fn upgrade(
     Some((response, purpose))
 }
 
-/// Whose a path is.
+/// The handler that a path belongs to.
 enum Route {
     Health(Probe),
-    /// Any other path, while the node is not ready.
+    /// Any path other than a health check, while the node is starting.
     Starting,
-    /// Socket.IO's, or raw Engine.IO's.
+    /// The Socket.IO endpoint, or the raw Engine.IO one.
     Engine {
         raw: bool,
     },
-    /// One of the application's own.
+    /// One of the application's routes.
     Application,
     NotFound,
 }
@@ -189,7 +189,7 @@ fn resolve_client(state: &PublicState, peer: Peer, headers: &HeaderMap) -> Clien
     }
 }
 
-/// Tells the log of a client of Socket.IO that looks for it elsewhere.
+/// Logs a Socket.IO client that requested the wrong path.
 fn log_wrong_path<B>(state: &PublicState, peer: Peer, request: &Request<B>) {
     let uri = request.uri();
     if uri.query().is_some_and(|query| query.contains("EIO=")) {
@@ -204,7 +204,7 @@ fn log_wrong_path<B>(state: &PublicState, peer: Peer, request: &Request<B>) {
     }
 }
 
-/// Tells the log of a page that may not connect: its browser tells it nothing.
+/// Logs a rejected origin, since the browser gives the page no details.
 fn log_rejected_origin(client: &ClientInfo, headers: &HeaderMap) {
     let origin = RejectedOrigin::from_headers(headers, client.secure);
     let cause = match origin.differs_by_scheme {
@@ -214,7 +214,7 @@ fn log_rejected_origin(client: &ClientInfo, headers: &HeaderMap) {
     rejection_log::log_rejection(cause, || format!("{origin}, from {}", client.ip));
 }
 
-/// Lets the control plane answer.
+/// Reads the body, and runs the application's route on the control plane.
 async fn serve_app_route(
     ctx: &PublicContext,
     client: ClientInfo,
@@ -253,12 +253,12 @@ async fn serve_app_route(
     reply_rx.await.unwrap_or_else(|_| overloaded())
 }
 
-/// Whether a path is an endpoint's: with or without its last slash.
+/// Returns whether `path` equals `endpoint`, with or without its trailing slash.
 fn matches_endpoint(path: &str, endpoint: &str) -> bool {
     path == endpoint || path == endpoint.trim_end_matches('/')
 }
 
-/// A JSON answer that nobody may keep.
+/// Builds an uncacheable JSON response.
 pub(crate) fn json_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
@@ -268,7 +268,7 @@ pub(crate) fn json_response(status: StatusCode, body: impl Into<Bytes>) -> Respo
     response
 }
 
-/// An error as the HTTP API reports it.
+/// Builds an error response in the format of the HTTP API.
 pub(crate) fn error_response(
     status: StatusCode,
     code: &str,
@@ -278,7 +278,7 @@ pub(crate) fn error_response(
     json_response(status, body.to_string())
 }
 
-/// The path is there for these methods only.
+/// Builds a 405 response with an `Allow` header.
 pub(super) fn method_not_allowed(allow: &'static str, message: &str) -> Response<Full<Bytes>> {
     let mut response = error_response(
         StatusCode::METHOD_NOT_ALLOWED,
@@ -290,7 +290,7 @@ pub(super) fn method_not_allowed(allow: &'static str, message: &str) -> Response
     response
 }
 
-/// Nothing is there.
+/// Builds a 404 response.
 pub(crate) fn not_found() -> Response<Full<Bytes>> {
     error_response(
         StatusCode::NOT_FOUND,

@@ -1,4 +1,4 @@
-//! What the public listener goes by, and where it meets the shards.
+//! Settings and shared state of the public listener, and its entry point on the shards.
 
 use std::{
     net::{SocketAddr, TcpStream},
@@ -18,52 +18,52 @@ use crate::{
     shard::{command::Ingress, thread::Shard},
 };
 
-/// What of the configuration holds until the next start.
+/// Settings of the public listener that only a restart can change.
 #[derive(Clone, Debug)]
 pub(crate) struct PublicSettings {
     pub(crate) transports: Transports,
-    /// Where Socket.IO lives; begins and ends in `/`.
+    /// URL path of Socket.IO. Starts and ends with `/`.
     pub(crate) path: String,
-    /// Where raw Engine.IO lives, for conformance tests only.
+    /// URL path of raw Engine.IO, for conformance tests only.
     pub(crate) raw_path: Option<String>,
-    /// Bytes in the head of a request.
+    /// Maximum size of a request head.
     pub(crate) max_header_bytes: usize,
 }
 
-/// Whom the node lets in; a reload may change it.
+/// Rules for which clients may connect. Can be changed by a reload.
 #[derive(Clone, Debug)]
 pub(crate) struct AccessPolicy {
-    /// Engine.IO connections on this node.
+    /// Maximum number of Engine.IO connections on this node.
     pub(crate) max_connections: usize,
-    /// Whether no address is held to a limit where namespaces are linked.
+    /// Whether the per-address connection rate limit is off when any namespace is linked.
     pub(crate) skip_ip_limit_if_linked: bool,
-    /// Who is believed about where a request came from.
+    /// Proxies whose forwarding headers are trusted.
     pub(crate) trusted_proxies: TrustedProxies,
-    /// Whether these name the client by the PROXY protocol.
+    /// Whether trusted proxies send a PROXY protocol header.
     pub(crate) proxy_protocol: bool,
-    /// Pages of other hosts that may connect.
+    /// Cross-site origins that may connect.
     pub(crate) origins: OriginPolicy,
 }
 
 impl AccessPolicy {
-    /// Whether each address may open only so many connections.
+    /// Returns whether the per-address connection rate limit applies.
     pub(crate) fn limits_by_ip(&self, handler: &dyn Handler) -> bool {
         !self.skip_ip_limit_if_linked || !handler.has_linked_namespaces()
     }
 }
 
-/// The public listener.
+/// State of the public listener, shared by all shards.
 pub(crate) struct PublicState {
     pub(crate) node: Arc<Node>,
     pub(crate) settings: PublicSettings,
     pub(crate) access: Reloadable<AccessPolicy>,
-    /// Public routes beside Socket.IO and health.
+    /// Public routes other than Socket.IO and health checks.
     pub(crate) routes: Arc<dyn AppRoutes>,
-    /// Room for what clients post.
+    /// Memory budget for the bodies that clients POST.
     pub(crate) body_budget: BodyBudget,
 }
 
-/// The public listener as one shard serves it.
+/// The public listener's state, together with the shard that is serving a connection.
 #[derive(Clone)]
 pub(crate) struct PublicContext {
     pub(crate) state: Arc<PublicState>,
@@ -71,7 +71,7 @@ pub(crate) struct PublicContext {
 }
 
 impl PublicState {
-    /// A listener of a node.
+    /// Creates the state for a node's public listener.
     pub(crate) fn new(
         node: Arc<Node>,
         settings: PublicSettings,
@@ -87,7 +87,7 @@ impl PublicState {
         }
     }
 
-    /// Serves an accepted connection on its shard.
+    /// Spawns a task on `shard` that serves an accepted connection.
     pub(crate) fn serve(
         self: &Arc<Self>,
         shard: &Rc<Shard>,

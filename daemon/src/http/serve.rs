@@ -1,5 +1,6 @@
-//! One accepted TCP connection: TLS, then HTTP/1.1 until it ends or becomes a WebSocket. One whose
-//! first request asks for a WebSocket never gets as far as hyper, unless it is refused.
+//! Serves one accepted TCP connection: TLS, then HTTP/1.1 until it closes or becomes a WebSocket.
+//! If the first request is a WebSocket handshake, it takes a fast path and reaches hyper only if it
+//! is rejected.
 
 use std::{cell::Cell, convert::Infallible, net::SocketAddr, pin::pin, time::Duration};
 
@@ -35,28 +36,30 @@ use crate::{
     transport::websocket::{DetachedWebSocket, Stream},
 };
 
-/// How long a peer may take for the TLS handshake.
+/// Time allowed for the TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a peer may take for the head of its first request, from when bytes can come.
+/// Time allowed for the head of the first request, counted from when the connection is ready for
+/// HTTP.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The same for each further request. Proxies keep idle connections for a minute: one that was closed
-/// at the moment of a request would cost that.
+/// Time allowed for the head of each later request. Longer than the minute for which proxies keep
+/// idle connections, so that the node never closes one just as a request is sent on it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Where a request came from, before any header is believed.
+/// The remote end of a connection, before any forwarding header is considered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
-    /// The address of the TCP connection, or of the client for whom a trusted proxy passes it through.
+    /// Remote address of the TCP connection, or the client's address from the PROXY protocol
+    /// header.
     pub(crate) address: SocketAddr,
-    /// Whether it speaks TLS to this node, or to that proxy.
+    /// Whether the peer uses TLS to this node, or to the proxy that sent the PROXY header.
     pub(crate) secure: bool,
-    /// Whether its headers may name somebody else, if the address is trusted.
+    /// Whether the peer's forwarding headers may be used, provided that its address is trusted.
     pub(crate) may_forward: bool,
 }
 
-/// Counts a request while it is being answered, so that a drain can wait for the answer.
+/// Counts a request as in flight until dropped, so that a drain can wait for its response.
 struct RequestGuard<'a>(&'a Shard);
 
 impl<'a> RequestGuard<'a> {
@@ -72,14 +75,16 @@ impl Drop for RequestGuard<'_> {
     }
 }
 
-/// Serves one accepted connection until it ends or is a WebSocket. `stream` is non-blocking.
+/// Serves an accepted connection until it closes or becomes a WebSocket. `stream` must be
+/// non-blocking.
 pub(crate) async fn serve_connection(
     ctx: PublicContext,
     stream: std::net::TcpStream,
     address: SocketAddr,
     ingress: Ingress,
 ) {
-    // It counts for as long as HTTP or a tunnel holds it; a WebSocket counts as a connection.
+    // Count the stream while HTTP or a tunnel holds it. A WebSocket is counted as a connection
+    // instead.
     let _counted = OpenStreamGuard::already_counted(ctx.shard.state.borrow().metrics.clone());
     let Ok(mut stream) = TcpStream::from_std(stream) else {
         return;
@@ -88,7 +93,7 @@ pub(crate) async fn serve_connection(
     let mut peer = Peer {
         address,
         secure: is_quic,
-        // No proxy passes that on.
+        // QUIC connections never come through a proxy.
         may_forward: !is_quic,
     };
     if is_quic {
@@ -108,14 +113,14 @@ pub(crate) async fn serve_connection(
             }
         };
     }
-    // What hyper keeps is large, and most connections need none of it.
+    // Box hyper's future, which is large and which most connections never need.
     match &ctx.state.node.certificate.current {
         None => serve_plaintext(&ctx, stream, peer).await,
         Some(tls) => Box::pin(serve_tls(&ctx, &tls.load_full().acceptor, stream, peer)).await,
     }
 }
 
-/// Tells the log of a proxy that names its clients by the PROXY protocol and is not asked to.
+/// Logs a peer that sends a PROXY protocol header when none is expected.
 fn warn_if_proxy_header(first: &[u8], peer: Peer) {
     if proxy_protocol::starts_with_header(first) {
         log_rejection(Cause::UnexpectedProxyHeader, || {
@@ -142,7 +147,8 @@ async fn serve_plaintext(ctx: &PublicContext, mut stream: TcpStream, peer: Peer)
             let response = first_request::encode_response_head(&response);
             let response = match purpose {
                 UpgradeTarget::Open { .. } => Some(response),
-                // The first bytes on a fresh stream; if it does not take them, it is broken.
+                // These are the first bytes written to the stream, so a short write means that it
+                // is broken.
                 UpgradeTarget::Upgrade { .. } | UpgradeTarget::Tunnel(_) => {
                     match stream.try_write(&response) {
                         Ok(written) if written == response.len() => None,
@@ -179,7 +185,7 @@ async fn serve_tls(ctx: &PublicContext, acceptor: &TlsAcceptor, stream: TcpStrea
         acceptor.accept(stream).await
     };
     if let Ok(Ok(stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
-        // A CA has seen in the handshake what it came for.
+        // An ACME TLS-ALPN challenge is complete after the handshake.
         if stream.get_ref().1.alpn_protocol() == Some(acme::ACME_TLS_ALPN) {
             return;
         }
@@ -192,8 +198,8 @@ async fn serve_tls(ctx: &PublicContext, acceptor: &TlsAcceptor, stream: TcpStrea
     }
 }
 
-/// Lets hyper serve, if the head of a request has come by `head_by`. `first` is the answer to the
-/// first request, where that is decided already.
+/// Serves HTTP with hyper. The first request head must arrive by `header_deadline`.
+/// `first_response` is the response to that request, if the fast path has already rejected it.
 async fn serve_with_hyper<I>(
     ctx: &PublicContext,
     io: I,
@@ -224,8 +230,8 @@ async fn serve_with_hyper<I>(
             .serve_connection(io, service)
             .with_upgrades()
     );
-    // Hyper's own limit begins when hyper does, which is after the first bytes. A connection that
-    // breaks concerns nobody but its client, which sees it.
+    // hyper's own timeout only starts after the first read, so enforce the original deadline here.
+    // Connection errors are ignored, since they affect only the client, which sees them itself.
     if timeout_at(header_deadline, &mut serving).await.is_err() && got_request.get() {
         let _ = serving.await;
     }

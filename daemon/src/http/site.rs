@@ -1,5 +1,5 @@
-//! What the daemon serves on its public listener beside Socket.IO and health: login, the browser
-//! client where one is installed, and a page.
+//! The daemon's own routes on the public listener: login, the browser client if installed, and an
+//! optional web page.
 
 use std::sync::Arc;
 
@@ -23,19 +23,19 @@ pub struct Site {
     pub login: LoginRoutes,
     /// The files of an installed `socket.io-client`.
     pub client_files: ClientFiles,
-    /// A page of its own, if there is one.
+    /// An embedded web page, if any.
     pub page: Option<Page>,
 }
 
 /// The content type and body of a file.
 pub type Asset = (&'static str, &'static [u8]);
 
-/// A page whose files are built into the program.
+/// A web page whose files are embedded in the binary.
 #[derive(Clone, Copy, Debug)]
 pub struct Page {
-    /// The content type and body of a file, by the path of its URL.
+    /// Looks up a file's content type and body by URL path.
     pub asset: fn(&str) -> Option<Asset>,
-    /// What it may load and do.
+    /// Value of the `Content-Security-Policy` header.
     pub csp: &'static str,
 }
 

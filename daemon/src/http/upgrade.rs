@@ -1,4 +1,5 @@
-//! From an HTTP request to a WebSocket on the shard that it belongs to.
+//! WebSocket upgrades: the handshake response, and handing the stream to the shard that owns its
+//! connection.
 
 use std::{rc::Rc, sync::Arc};
 
@@ -32,15 +33,16 @@ use crate::{
     transport::websocket::{DetachedWebSocket, Stream},
 };
 
-/// Whether a request asks for a WebSocket.
+/// Returns whether a request asks for a WebSocket upgrade.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     has_token(headers, CONNECTION.as_str(), "upgrade")
         && has_token(headers, UPGRADE.as_str(), "websocket")
 }
 
-/// The answer that turns a connection into a WebSocket; `None` if the request is not RFC 6455's.
+/// Builds the 101 response to a WebSocket handshake. Returns `None` if the request does not follow
+/// RFC 6455.
 pub(crate) fn accept(headers: &HeaderMap) -> Option<Response<Full<Bytes>>> {
-    /// Base64 of 16 bytes.
+    /// Length of 16 bytes in base64.
     const KEY_LEN: usize = 24;
     let key = headers
         .get(SEC_WEBSOCKET_KEY)
@@ -54,29 +56,29 @@ pub(crate) fn accept(headers: &HeaderMap) -> Option<Response<Full<Bytes>>> {
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, "websocket")
         .header(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
-    // A browser that offered some and is given none ends the connection.
+    // A browser that offered subprotocols closes the connection unless one is selected.
     if let Some(protocol) = tokens(headers, SEC_WEBSOCKET_PROTOCOL.as_str()).next() {
         response = response.header(SEC_WEBSOCKET_PROTOCOL, protocol);
     }
     response.body(Full::default()).ok()
 }
 
-/// What the WebSocket is for.
+/// The connection that a new WebSocket is to be attached to.
 pub(crate) enum UpgradeTarget {
     /// A new connection.
     Open {
         raw: bool,
         handshake: Arc<Handshake>,
-        /// On what terms its address may open it.
+        /// How the connection counts against its address's rate limit.
         rate_limit_class: RateLimitClass,
     },
-    /// The new transport of a connection that polls.
+    /// An existing polling connection on this node.
     Upgrade { sid: String },
-    /// The same, of a connection that a peer holds.
+    /// An existing polling connection on a peer, reached through a tunnel.
     Tunnel(Box<Tunnel>),
 }
 
-/// Takes the stream over from hyper once it has written the answer.
+/// Spawns a task that takes the stream over from hyper once the response has been written.
 pub(crate) fn spawn_upgrade(shard: Rc<Shard>, request: Request<Incoming>, target: UpgradeTarget) {
     tokio::task::spawn_local(async move {
         let Ok(upgraded) = hyper::upgrade::on(request).await else {
@@ -93,8 +95,8 @@ pub(crate) fn spawn_upgrade(shard: Rc<Shard>, request: Request<Incoming>, target
     });
 }
 
-/// Gives a WebSocket to its connection. `answer` is the head that the client of a new one still has
-/// to get.
+/// Attaches a WebSocket to its connection. `response` is the handshake response, if it still has to
+/// be sent to a new client.
 pub(crate) async fn attach_websocket(
     shard: &Rc<Shard>,
     target: UpgradeTarget,
@@ -123,12 +125,12 @@ pub(crate) async fn attach_websocket(
             }
         }
         UpgradeTarget::Upgrade { sid } => move_to_owner_shard(shard, &sid, detached).await,
-        // It is not for a connection of this node.
+        // Callers handle tunnels themselves.
         UpgradeTarget::Tunnel(_) => {}
     }
 }
 
-/// Carries a WebSocket to the shard of its connection.
+/// Hands a WebSocket to the shard that owns the connection `sid`.
 async fn move_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: DetachedWebSocket) {
     match shard.plane.location(sid) {
         Ok(ConnectionLocation::Local(owner)) if owner == shard.index => shard.adopt(sid, detached),
@@ -146,7 +148,7 @@ async fn move_to_owner_shard(shard: &Rc<Shard>, sid: &str, detached: DetachedWeb
     }
 }
 
-/// Gets the stream back from hyper.
+/// Takes the stream and any TLS state back from hyper.
 fn detach(upgraded: Upgraded) -> Option<DetachedWebSocket> {
     match upgraded.downcast::<TokioIo<PrefixedStream>>() {
         Ok(parts) => {
@@ -174,7 +176,7 @@ fn has_token(headers: &HeaderMap, name: &str, token: &str) -> bool {
     tokens(headers, name).any(|part| part.eq_ignore_ascii_case(token))
 }
 
-/// What a header lists, over all its lines.
+/// Iterates over the comma-separated tokens in all lines of a header.
 fn tokens<'h>(headers: &'h HeaderMap, name: &str) -> impl Iterator<Item = &'h str> {
     let lines = headers.get_all(name).iter();
     let texts = lines.filter_map(|value| value.to_str().ok());

@@ -1,8 +1,10 @@
-//! WebTransport, Engine.IO's third transport: HTTP/3 over QUIC, which goes on where packets are lost and addresses
-//! change. Each client is joined with a WebSocket of this node by a local pair of sockets, so what holds for those holds
-//! for it: origins, limits, slow readers, drain.
+//! WebTransport, Engine.IO's third transport. It runs on HTTP/3 over QUIC, which copes with packet
+//! loss and address changes.
 //!
-//! `frames` is PURE: what a client speaks, made into the frames of a WebSocket and back.
+//! Each client is bridged to a WebSocket on this node through a local socket pair, so origin
+//! checks, limits, slow reader handling and draining apply unchanged.
+//!
+//! `frames` is PURE and converts between WebTransport and WebSocket framing.
 
 mod frames;
 
@@ -47,45 +49,47 @@ use crate::{
 };
 use frames::{InboundTranscoder, MalformedPacket, OpenPacket, OutboundTranscoder};
 
-/// What clients speak, as TLS calls it.
+/// ALPN identifier of HTTP/3.
 const ALPN_H3: &[u8] = b"h3";
 
-/// Clients that may be on their way in at once, and connections that never became one; further ones are refused.
+/// Maximum number of handshakes in progress, and of QUIC connections without a session. Further
+/// ones are refused.
 const MAX_PENDING_HANDSHAKES: usize = 1024;
 
-/// With more than this on their way in, each has to prove its address first.
+/// Number of pending handshakes above which new clients must validate their address first.
 const ADDRESS_VALIDATION_THRESHOLD: usize = 64;
 
-/// Streams that a client may open: HTTP/3 has some of its own.
+/// Maximum number of concurrent streams per client. HTTP/3 needs some for itself.
 const MAX_STREAMS: u32 = 16;
 
-/// Bytes that may be on their way from a client, on a stream and in all.
+/// QUIC flow control window in bytes, per stream and per connection.
 const FLOW_CONTROL_WINDOW: u32 = 256 << 10;
 
-/// Bytes taken at once.
+/// Maximum size of one read.
 const READ_CHUNK_BYTES: usize = 16 << 10;
 
-/// Bytes of datagrams that are kept of a client. It may send some, though nobody reads them.
+/// Receive buffer for a client's datagrams. Clients may send them, but they are never read.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
-/// How long a client may take for the last that it is told, as one with a WebSocket.
+/// Time that a client has to read the remaining data at close, the same as for a WebSocket.
 const CLOSE_LINGER: Duration = Duration::from_secs(15);
 
-/// The name of the key in the store by which clients know that a node has lost them.
+/// Store key of the secret for QUIC stateless resets, which tell clients that the node has lost
+/// their connection.
 const RESET_KEY_NAME: &str = "quic_key";
 
-/// The listener.
+/// The WebTransport listener.
 pub(crate) struct WebTransport {
     endpoint: Endpoint,
     node: Arc<Node>,
-    /// Files that clients may have open.
+    /// Number of file descriptors available for clients.
     fd_limit: usize,
-    /// As many as there are clients, and one.
+    /// Cloned for each client, so its reference count is the number of clients plus one.
     clients: Arc<()>,
 }
 
-/// Names connections at random: those of an earlier start are told apart from noise by nothing, so whoever
-/// uses one is told that it is gone, rather than left to wait.
+/// Generates purely random connection ids. Ids from an earlier run then still look valid, so their
+/// clients get a stateless reset instead of waiting for a timeout.
 struct RandomCidGenerator;
 
 impl ConnectionIdGenerator for RandomCidGenerator {
@@ -102,10 +106,10 @@ impl ConnectionIdGenerator for RandomCidGenerator {
     }
 }
 
-/// The code with which one ends that never became a client.
+/// QUIC close code for a session that was never established.
 const REJECTED_CLOSE_CODE: VarInt = VarInt::from_u32(0);
 
-/// What became of a client that did not get in.
+/// Error that ends a WebTransport session.
 #[derive(Debug, thiserror::Error)]
 enum SessionError {
     #[error(transparent)]
@@ -117,7 +121,7 @@ enum SessionError {
 }
 
 impl WebTransport {
-    /// Listens on a socket. Clients are shown what those of the public listener are.
+    /// Listens on `socket`, with the same certificate as the public listener.
     pub(crate) async fn new(
         node: Arc<Node>,
         socket: UdpSocket,
@@ -146,12 +150,12 @@ impl WebTransport {
         })
     }
 
-    /// Where it listens.
+    /// Returns the local address.
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.endpoint.local_addr()
     }
 
-    /// Takes clients in until the node closes.
+    /// Accepts clients until `shutdown` is cancelled.
     pub(crate) async fn serve(self, shutdown: CancellationToken) {
         let handshake_permits = Arc::new(Semaphore::new(MAX_PENDING_HANDSHAKES));
         while let Some(Some(incoming)) = shutdown.run_until_cancelled(self.endpoint.accept()).await
@@ -160,7 +164,7 @@ impl WebTransport {
             let unestablished = self.endpoint.open_connections().saturating_sub(clients);
             let open_files: usize = self.node.shards.iter().map(ShardHandle::open_streams).sum();
             let permit = handshake_permits.clone().try_acquire_owned();
-            // Each takes one file for either end of its pair.
+            // Each client needs two descriptors for its socket pair.
             let Some(permit) = permit.ok().filter(|_| {
                 unestablished < MAX_PENDING_HANDSHAKES && open_files + 2 < self.fd_limit
             }) else {
@@ -170,21 +174,21 @@ impl WebTransport {
             let is_under_load = handshake_permits.available_permits()
                 < MAX_PENDING_HANDSHAKES - ADDRESS_VALIDATION_THRESHOLD;
             if is_under_load && !incoming.remote_address_validated() {
-                // It can be asked, as it has proved nothing.
+                // A retry is always possible for an unvalidated address.
                 let _ = incoming.retry();
                 continue;
             }
             let (node, client) = (self.node.clone(), self.clients.clone());
             tokio::spawn(serve_client(node, incoming, client, permit));
         }
-        /// Clients have left by now, or will not.
+        /// Time to wait for connections to close. Clients have already been drained.
         const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
         self.endpoint.close(0_u32.into(), b"");
         let _ = timeout(SHUTDOWN_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 }
 
-/// What a client is shown now, and may do.
+/// Builds the QUIC server configuration with the current certificate.
 fn server_config(node: &Node) -> io::Result<ServerConfig> {
     let server_cert = node.certificate.current.as_ref();
     let ServerCert { acceptor, .. } = &*server_cert.ok_or(io::ErrorKind::Unsupported)?.load_full();
@@ -200,7 +204,7 @@ fn server_config(node: &Node) -> io::Result<ServerConfig> {
         .max_concurrent_uni_streams(MAX_STREAMS.into())
         .stream_receive_window(FLOW_CONTROL_WINDOW.into())
         .receive_window(FLOW_CONTROL_WINDOW.into())
-        // What waits for a client waits in its outbox, which is bounded and drops what is stale.
+        // Keep the backlog in the client's outbox, which is bounded and drops stale data.
         .send_window(FLOW_CONTROL_WINDOW.into())
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES));
     let mut server_config = ServerConfig::with_crypto(Arc::new(tls));
@@ -208,7 +212,8 @@ fn server_config(node: &Node) -> io::Result<ServerConfig> {
     Ok(server_config)
 }
 
-/// Serves a client to its end. What goes wrong concerns nobody but the client, which sees it.
+/// Serves a client until it disconnects. Errors are ignored, since they affect only the client,
+/// which sees them itself.
 async fn serve_client(
     node: Arc<Node>,
     incoming: Incoming,
@@ -224,7 +229,8 @@ async fn serve_client(
     .await;
     drop(permit);
     match established {
-        // The node gives one up that is silent for so long, and then nobody reads here.
+        // The node drops a client that is silent for this long, so a blocked write need not wait
+        // longer.
         Ok(Ok(client)) => client.run(timing.ping_interval + timing.ping_timeout).await,
         _ => session
             .into_iter()
@@ -232,18 +238,19 @@ async fn serve_client(
     }
 }
 
-/// A client and its WebSocket.
+/// A WebTransport session, paired with the WebSocket that represents it on a shard.
 struct Bridge {
     connection: Connection,
     send: SendStream,
     recv: RecvStream,
-    /// What it has sent behind its first packet.
+    /// Bytes that the client sent after its open packet.
     read_ahead: Vec<u8>,
     websocket: UnixStream,
     _counted: OpenStreamGuard,
 }
 
-/// Lets a client say which connection it has, and asks the node for a WebSocket for it.
+/// Accepts a session, reads the client's open packet, and sends a WebSocket request for it to a
+/// shard.
 async fn establish(
     node: &Node,
     incoming: Incoming,
@@ -284,7 +291,7 @@ async fn establish(
         .reserve()
         .await
         .map_err(|_| SessionError::Closed)?;
-    // The shard counts its end of the pair down itself.
+    // The shard decrements this for its own end of the pair.
     shard.metrics.streams.fetch_add(1, Relaxed);
     let counted = OpenStreamGuard::new(shard.metrics.clone());
     mailbox_permit.send(accept);
@@ -301,10 +308,10 @@ async fn establish(
     })
 }
 
-/// What a client asked for, as it is asked of the node.
+/// The URI and headers of a WebTransport request, to be forwarded as HTTP/1.1.
 struct RequestHead {
     uri: Uri,
-    /// Lines of headers.
+    /// Header lines in HTTP/1.1 format.
     headers: String,
 }
 
@@ -318,7 +325,7 @@ impl RequestHead {
         };
         add(&HOST, request.authority())?;
         for (name, value) in request.headers() {
-            // What is no header of HTTP/1.1 says how HTTP/3 is spoken.
+            // Skip HTTP/3 pseudo-headers, which are not valid HTTP/1.1 header names.
             let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else {
                 continue;
             };
@@ -330,8 +337,8 @@ impl RequestHead {
         Ok(Self { uri, headers })
     }
 
-    /// The request for a WebSocket: a new one, or one for a connection that polls. There is no other version
-    /// of Engine.IO that speaks WebTransport, and so its client does not name it.
+    /// Formats the WebSocket request for a new connection, or for upgrading the connection `sid`.
+    /// Adds `EIO=4`, which clients omit because no other version supports WebTransport.
     fn to_upgrade_request(&self, sid: Option<&str>) -> String {
         let (path, headers) = (self.uri.path(), &self.headers);
         let sid = sid.map(|sid| format!("&sid={}", utf8_percent_encode(sid, NON_ALPHANUMERIC)));
@@ -344,7 +351,8 @@ impl RequestHead {
 }
 
 impl Bridge {
-    /// Carries packets both ways until either side ends, or the client reads nothing for so long.
+    /// Forwards packets in both directions until either side closes, or the client reads nothing
+    /// for `write_timeout`.
     async fn run(self, write_timeout: Duration) {
         let Self {
             connection,
@@ -381,7 +389,7 @@ impl Bridge {
             loop {
                 let mut out = Vec::new();
                 outbound.push(&read, &mut out);
-                // Whoever is silent keeps no buffer.
+                // Free the buffer, so that an idle client holds none.
                 read = Vec::new();
                 let written = timeout(write_timeout, send.write_all(&out)).await?;
                 written.map_err(io::Error::other)?;
@@ -406,16 +414,16 @@ impl Bridge {
             _ = connection.closed() => None,
         };
         let (code, reason) = ended.unwrap_or_default();
-        // All that was said before must arrive first.
+        // Let the remaining data arrive before closing.
         let _ = timeout(CLOSE_LINGER, send.finish()).await;
         connection.close(VarInt::from_u32(code.into()), &reason);
     }
 }
 
-/// The status of an answer that makes a WebSocket of a connection.
+/// HTTP status of a successful WebSocket upgrade.
 const SWITCHING_PROTOCOLS: u16 = 101;
 
-/// Reads the head of the node's answer: its status, and what came behind it.
+/// Reads the head of the shard's HTTP response. Returns its status and the bytes that followed it.
 async fn response_head(ws_reader: &mut (impl AsyncRead + Unpin)) -> io::Result<(u16, Vec<u8>)> {
     let mut read = Vec::new();
     loop {

@@ -1,5 +1,5 @@
-//! Whether the certificate's files have been renewed: looked at now and then, as whoever renews them
-//! may not know how to say so.
+//! Polls the certificate files and reloads them when they change, since renewal tools may not
+//! signal the node.
 
 use std::time::{Duration, Instant};
 
@@ -11,30 +11,30 @@ use crate::{
     tls::{self, FileStamps, ServerCert, TlsError},
 };
 
-/// How often the files are looked at.
+/// Interval at which the files are checked.
 pub(super) const CERT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long files that cannot be used may be half written before the log says so.
+/// Time for which invalid files are assumed to be partially written before an error is logged.
 const PARTIAL_WRITE_GRACE: Duration = Duration::from_secs(12);
 
-/// How long a disk may take.
+/// Timeout for reading the files.
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What is known of the files.
+/// Polling state of the certificate files.
 #[derive(Default)]
 pub(super) struct CertificateWatcher {
-    /// Those that cannot be used: as they are, since when, and whether that was said.
+    /// Stamps of the invalid files, when they were first seen, and whether the error was logged.
     last_failure: Option<(FileStamps, Instant, bool)>,
-    /// They are being read.
+    /// The read in progress, if any.
     pending_read: Option<JoinHandle<Option<ReadResult>>>,
 }
 
-/// Files that are not those shown, and what is in them.
+/// Stamps of the changed files, and the result of loading them.
 type ReadResult = (FileStamps, Result<Option<ServerCert>, TlsError>);
 
 impl CertificateWatcher {
-    /// Shows what the files hold if they have changed. What cannot be used is tried again with each
-    /// look, and the old certificate stays.
+    /// Installs the certificate if its files have changed. If they are invalid, the old certificate
+    /// stays in use and the next poll retries.
     pub(super) async fn poll(&mut self, tls: Option<&TlsPaths>, node: &Node) {
         let (Some(tls), Some(served)) = (tls.cloned(), &node.certificate.current) else {
             return;
@@ -46,7 +46,7 @@ impl CertificateWatcher {
                 (found != before).then(|| (found, tls::acceptor(Some(&tls))))
             })
         });
-        // Where a disk hangs one thread waits for it, however often it is looked at.
+        // After a timeout the same read is awaited again, so a hung disk blocks only one thread.
         let Ok(read) = tokio::time::timeout(READ_TIMEOUT, read).await else {
             return;
         };

@@ -1,21 +1,21 @@
-//! The runtime of the control plane: HTTP API, links to other nodes, housekeeping.
+//! Runtime of the control plane: HTTP API, links to other nodes and housekeeping.
 
 use std::{io, thread};
 
 use tokio::runtime::{Builder, Handle};
 
-/// The name of its threads.
 const THREAD_NAME: &str = "control";
 
-/// Starts it, for as long as the process lives: what still blocks at the end shall not hold up the exit. Its
-/// tasks go on whatever the caller's thread does.
+/// Starts the runtime on its own threads. It is never dropped, so that blocked tasks cannot delay
+/// the exit.
 pub(super) fn start() -> io::Result<Handle> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     start_with(thread_count(cores))
 }
 
-/// Shards are for the rest of the cores. More than are needed cost more than they bring: at each event one wakes
-/// another to see whether there is work for two.
+/// Returns the number of control plane threads, leaving the other cores to the shards.
+///
+/// Surplus threads cost CPU, because each event wakes another worker to look for work.
 fn thread_count(cores: usize) -> usize {
     const MAX_THREADS: usize = 4;
     (cores / 2).clamp(1, MAX_THREADS)
@@ -28,7 +28,7 @@ fn start_with(threads: usize) -> io::Result<Handle> {
         let runtime = builder.enable_all().build()?;
         return Ok(Box::leak(Box::new(runtime)).handle().clone());
     }
-    // One thread shares its work with nobody, and is spared what that takes each time it wakes.
+    // A current-thread runtime avoids the work-stealing overhead on every wakeup.
     let mut builder = Builder::new_current_thread();
     let runtime = builder.thread_name(THREAD_NAME).enable_all().build()?;
     let handle = runtime.handle().clone();

@@ -1,4 +1,4 @@
-//! The wait for the cluster, which has no end if no other node is ever started.
+//! Waits for the node to join its cluster, which takes forever if no other node is started.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -8,9 +8,9 @@ use tokio::{net::TcpListener, time::timeout};
 use super::{notify_systemd, watchdog};
 use crate::gateway::Gateway;
 
-/// Time for which clients wait in the listeners' backlog. A normal join is over by then.
+/// Time for which clients are left in the listeners' backlog. A normal join finishes sooner.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval at which a node that still waits looks for the causes.
+/// Interval at which a node that has not joined checks for the cause.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until the node has joined, and returns whether the watchdog was started meanwhile.

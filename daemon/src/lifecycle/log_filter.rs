@@ -1,9 +1,11 @@
-//! PURE: what the log is to tell. Settings name modules by the whole house, as `tidings::shard`; the log
-//! knows them by the crates that they are in.
+//! PURE: translates `log.level` into a tracing filter.
+//!
+//! The setting names modules as if there were one crate (`tidings::shard`), whereas log targets
+//! include the actual crate.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-/// The crates below, with their modules.
+/// Lower-layer crates with their top-level modules.
 const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
         "tidings_base",
@@ -17,7 +19,7 @@ const MODULES_BY_CRATE: [(&str, &str); 2] = [
     ),
 ];
 
-/// What a setting lets through. Spans, which other logs can name in brackets, are not told apart.
+/// Builds the filter for a `log.level` setting. Span filters in brackets are ignored.
 pub(super) fn filter(level: &str) -> Targets {
     let level = rewrite_targets(level);
     let directives = level.split(',').map(str::trim);
@@ -31,10 +33,10 @@ pub(super) fn filter(level: &str) -> Targets {
     })
 }
 
-/// The directives of a setting, as the log knows them.
+/// Rewrites the targets in a `log.level` setting to their actual crates.
 fn rewrite_targets(level: &str) -> String {
     let rewritten = level.split(',').map(|directive| {
-        // Its recoverable rooms are in a crate of their own.
+        // The cluster's recovery history is a separate crate.
         if let Some(level) = directive.trim().strip_prefix("tidings_cluster=") {
             return format!("{directive},tidings_history={level}");
         }

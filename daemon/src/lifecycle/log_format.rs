@@ -1,4 +1,4 @@
-//! The log on standard error: an event is a line, whatever the names and errors say that it tells of.
+//! Writes each log event to standard error as exactly one line, escaping untrusted content.
 
 use std::{
     borrow::Cow,
@@ -10,14 +10,14 @@ use tidings_line::{MAX_LINE_BYTES, escape, escape_truncated};
 
 use crate::protocol::frame::truncate_utf8;
 
-/// Where one event is written.
+/// Writer for a single log event.
 pub(super) struct LineWriter {
-    /// Whether it is JSON.
+    /// Whether the event is formatted as JSON.
     pub(super) is_json: bool,
 }
 
 impl Write for LineWriter {
-    /// An event comes as a whole.
+    /// Expects one complete event per call.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(event);
         let text = text.strip_suffix('\n').unwrap_or(&text);
@@ -34,7 +34,7 @@ impl Write for LineWriter {
     }
 }
 
-/// A line of JSON stays such: if it is too long, the texts in it are cut.
+/// Escapes a JSON event. If it is too long, its strings are truncated so that it stays valid JSON.
 fn json_line(text: &str) -> Cow<'_, str> {
     if text.len() > MAX_LINE_BYTES
         && let Ok(mut event) = serde_json::from_str(text)
@@ -46,7 +46,7 @@ fn json_line(text: &str) -> Cow<'_, str> {
 }
 
 fn truncate_strings(value: &mut Value) {
-    /// Bytes of a text; events have few.
+    /// Length to which each string is truncated. Events have few strings.
     const MAX_STRING_BYTES: usize = 1000;
     match value {
         Value::String(text) if text.len() > MAX_STRING_BYTES => {

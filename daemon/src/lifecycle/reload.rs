@@ -1,5 +1,7 @@
-//! SIGHUP and `tidings reload`: what can change while the node runs is read anew, checked as a
-//! whole, and taken over as a whole. What is wrong changes nothing.
+//! Configuration reload on SIGHUP or `tidings reload`.
+//!
+//! The new configuration is fully loaded and validated before any of it is applied, so a failed
+//! reload changes nothing.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -27,25 +29,25 @@ use crate::{
     tls::{self, TlsError},
 };
 
-/// How long reading the files and asking the store may take.
+/// Timeout for reading the files and querying the store.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Reloads that wait for the one under way; more are refused.
+/// Maximum number of reload requests that wait behind the current one. Further ones are rejected.
 pub(super) const MAX_QUEUED_RELOADS: usize = 8;
 
-/// Why a reload was refused. The node goes on as it was.
+/// Error from a reload. The running configuration is unchanged.
 #[derive(Debug, thiserror::Error)]
 enum ReloadError {
-    /// The configuration is wrong.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The certificate cannot be used.
+    /// The certificate cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The node's own secret cannot be read.
+    /// The generated cookie secrets cannot be loaded.
     #[error("the secret of cookies cannot be read: {0}")]
     Accounts(#[from] AccountError),
-    /// A room that has members would come to promise something else.
+    /// A new channel would change the guarantees of a room that has members.
     #[error(
         "channels.{channel}.rooms: the room {room:?} has members already and is no {class} room; \
          add the channel by a restart"
@@ -55,27 +57,27 @@ enum ReloadError {
         room: String,
         class: &'static str,
     },
-    /// A disk or the store does not answer.
+    /// The disk or the store did not respond in time.
     #[error("reading the settings took longer than {RELOAD_TIMEOUT:?}")]
     Timeout,
 }
 
-/// All that a reload changes.
+/// Performs reloads. Holds every component that a reload updates.
 pub(super) struct Reloader {
-    /// What the node goes by.
+    /// The running configuration.
     pub(super) config: Config,
-    /// The configuration file, if one was named on the command line.
+    /// Configuration file given on the command line, if any.
     pub(super) file: Option<PathBuf>,
     pub(super) node: Arc<Node>,
     pub(super) limits: Limits,
     pub(super) accounts: Accounts,
     pub(super) channels: Reloadable<BTreeMap<String, Channel>>,
     pub(super) access: Reloadable<AccessPolicy>,
-    /// The files whose certificate is shown.
+    /// Polls the certificate files between reloads.
     pub(super) certificate_watcher: CertificateWatcher,
 }
 
-/// What a reload will put in place: nothing of it can fail any more.
+/// A validated reload, which can be committed without failing.
 struct PreparedReload {
     plan: ReloadPlan,
     tls: Option<tls::ServerCert>,
@@ -83,7 +85,8 @@ struct PreparedReload {
 }
 
 impl Reloader {
-    /// Reloads at each signal and each time that somebody asks, until it is dropped.
+    /// Reloads on each SIGHUP or request, and polls the certificate files, until the future is
+    /// dropped.
     pub(super) async fn run(
         mut self,
         mut hangup: Signal,
@@ -92,7 +95,7 @@ impl Reloader {
         let mut cert_poll = tokio::time::interval(CERT_POLL_INTERVAL);
         cert_poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            // All are cancel-safe.
+            // All branches are cancel-safe.
             let reply = tokio::select! {
                 signal = hangup.recv() => match signal {
                     Some(()) => None,
@@ -114,9 +117,10 @@ impl Reloader {
         }
     }
 
-    /// Reloads, and tells systemd and the log.
+    /// Reloads and reports the result to systemd and the log.
     async fn reload_and_report(&mut self) -> Result<ReloadReport, String> {
-        // With Type=notify-reload systemd pairs signal and answer by this time.
+        // With `Type=notify-reload`, systemd uses this timestamp to match the notification to its
+        // signal.
         let began = NotifyState::monotonic_usec_now();
         match began {
             Ok(began) => notify_systemd(&[NotifyState::Reloading, began]),
@@ -148,14 +152,14 @@ impl Reloader {
 
     async fn prepare(&self) -> Result<PreparedReload, ReloadError> {
         let (file, running) = (self.file.clone(), self.config.clone());
-        // Files may be on a disk that hangs.
+        // Use a blocking thread, since the disk may hang.
         let read = tokio::task::spawn_blocking(move || {
             let requested = Config::load(file.as_deref(), config::environment())?;
             let change = ReloadPlan::between(&running, &requested)?;
             let tls = tls::acceptor(change.config.tls.as_ref())?;
             Ok::<_, ReloadError>((change, tls))
         });
-        // It ends early only with the runtime, which nobody waits for then.
+        // The task is cancelled only when the runtime shuts down.
         let (plan, tls) = read.await.map_err(|_| ReloadError::Timeout)??;
         self.check_rooms_unused(&plan).await?;
         let keyring = self

@@ -1,27 +1,29 @@
-//! Why a node ends: it is told to, or its storage does not work and only a restart helps. Then it
-//! drains as if it had been told, and its exit code has systemd start it anew.
+//! Triggers of a shutdown: a signal, or a storage failure that only a restart can fix.
+//!
+//! After a storage failure the node drains as usual, but exits with an error so that systemd
+//! restarts it.
 
 use std::time::Duration;
 
 use super::StopSignals;
 use crate::node::Node;
 
-/// A node does not end by itself before it has lived for so long: storage that fails again at each
-/// start costs some starts in a minute, and not a core.
+/// Minimum uptime before the node exits on its own. Limits restarts to a few per minute if storage
+/// fails at every start.
 const MIN_UPTIME_BEFORE_EXIT: Duration = Duration::from_secs(12);
 
-/// Why a node ends.
+/// Reason for a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ShutdownCause {
-    /// It was told to.
+    /// SIGTERM or SIGINT was received.
     Signal,
-    /// Only a restart helps its storage.
+    /// Storage has failed and needs a restart.
     StorageFailure,
 }
 
-/// Waits until there is one.
+/// Waits until the node must shut down, and returns the reason.
 pub(super) async fn wait_for_shutdown(stop: &mut StopSignals, node: &Node) -> ShutdownCause {
-    // Both are cancel-safe.
+    // Both branches are cancel-safe.
     tokio::select! {
         () = stop.recv() => ShutdownCause::Signal,
         () = wait_for_storage_failure(node) => {
@@ -31,8 +33,8 @@ pub(super) async fn wait_for_shutdown(stop: &mut StopSignals, node: &Node) -> Sh
     }
 }
 
-/// Waits until a node that drains is to leave at once. One that ends by itself may still be told to
-/// end, which changes nothing.
+/// Waits for the second stop signal, which aborts the drain. After a storage failure, the first
+/// signal has yet to arrive and has no effect.
 pub(super) async fn wait_for_forced_exit(stop: &mut StopSignals, cause: ShutdownCause) {
     if cause == ShutdownCause::StorageFailure {
         stop.recv().await;
@@ -48,7 +50,7 @@ async fn wait_for_storage_failure(node: &Node) {
         if left.is_zero() {
             return;
         }
-        // It may work again by then.
+        // Storage may have recovered by then.
         tokio::time::sleep(left).await;
     }
 }

@@ -1,6 +1,7 @@
-//! Sockets that whoever started the process has opened for it, as systemd does with a `.socket`
-//! unit (`sd_listen_fds(3)`): clients wait in their queues while the node restarts, and low ports
-//! need no rights of the node's own.
+//! systemd socket activation (`sd_listen_fds(3)`).
+//!
+//! With inherited sockets, clients wait in the backlog while the node restarts, and the node needs
+//! no privileges for low ports.
 
 use std::net::{TcpListener, UdpSocket};
 
@@ -8,20 +9,22 @@ use listenfd::ListenFd;
 
 use crate::gateway::StartError;
 
-/// Listening sockets by their names, `FileDescriptorName=` in the unit.
+/// Inherited listening sockets, matched by `FileDescriptorName=` in the socket unit.
 #[derive(Debug, Default)]
 pub(super) struct ActivatedSockets {
-    /// Instead of binding `listen.public`.
+    /// Used instead of binding `listen.public`.
     pub(super) public: Vec<TcpListener>,
-    /// Instead of binding `listen.private`.
+    /// Used instead of binding `listen.private`.
     pub(super) private: Vec<TcpListener>,
-    /// Instead of binding `listen.quic`.
+    /// Used instead of binding `listen.quic`.
     pub(super) quic: Option<UdpSocket>,
 }
 
 impl ActivatedSockets {
-    /// Takes them. Only to be called while the process has one thread, as the environment says so
-    /// no more afterwards: child processes have none of it.
+    /// Takes the inherited sockets.
+    ///
+    /// Must be called while the process is single-threaded, because it removes their variables from
+    /// the environment so that child processes do not see them.
     pub(super) fn take() -> Result<Self, StartError> {
         let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
         let mut fds = ListenFd::from_env();
@@ -57,7 +60,7 @@ impl ActivatedSockets {
         Ok(activated)
     }
 
-    /// The names of those that there are.
+    /// Returns the names of the inherited sockets.
     pub(super) fn names(&self) -> Vec<String> {
         let given = [("public", &self.public), ("private", &self.private)];
         let given = given.iter().filter(|(_, sockets)| !sockets.is_empty());

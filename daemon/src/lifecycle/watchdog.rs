@@ -1,6 +1,7 @@
-//! Asks every shard and the control plane, again and again, whether they still answer. systemd is
-//! told while they all do, and so restarts a node of which only a part is stuck; `/health` tells
-//! everyone else.
+//! Periodically probes every shard and the control plane.
+//!
+//! The systemd watchdog is fed only while all of them respond, so systemd restarts a node that is
+//! even partly stuck. `/health` reports the same state.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,16 +12,16 @@ use tokio::{sync::oneshot, time::timeout};
 use super::notify_systemd;
 use crate::{node::Node, shard::command::Command};
 
-/// How long an answer may take where systemd does not say how long it waits. A shard that works
-/// through an avalanche answers within a fraction of a second.
+/// Probe timeout without a systemd watchdog. Even an overloaded shard responds within a fraction of
+/// a second.
 const DEFAULT_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest pause between two rounds: health is to notice in time.
+/// Maximum time between probes, so that `/health` notices a stuck thread promptly.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Asks until it is dropped.
+/// Runs the watchdog until the future is dropped.
 pub(super) async fn run(node: Arc<Node>) {
-    // systemd waits for twice as long as an answer may take: one late round is no harm.
+    // The probe timeout is half of systemd's, so one slow round is harmless.
     let systemd_timeout = sd_notify::watchdog_enabled();
     let probe_timeout = systemd_timeout.map_or(DEFAULT_PROBE_TIMEOUT, |every| every / 2);
     let interval = (probe_timeout / 2).min(MAX_PROBE_INTERVAL);
@@ -42,7 +43,7 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Which parts do not answer in time.
+/// Returns the names of the threads that do not respond within `probe_timeout`.
 async fn find_unresponsive(node: &Arc<Node>, probe_timeout: Duration) -> Vec<String> {
     let shards = (0..node.shards.len()).map(async |index| {
         let reply = timeout(probe_timeout, probe_shard(node, index)).await;
@@ -56,7 +57,7 @@ async fn find_unresponsive(node: &Arc<Node>, probe_timeout: Duration) -> Vec<Str
     shards.into_iter().chain([control]).flatten().collect()
 }
 
-/// Asked as all others ask: what waits in the mailbox comes first.
+/// Probes a shard through its mailbox, behind any queued commands.
 async fn probe_shard(node: &Node, index: usize) -> bool {
     let (tx, rx) = oneshot::channel();
     let probe = Command::Run(Box::new(move |_| {
@@ -66,7 +67,7 @@ async fn probe_shard(node: &Node, index: usize) -> bool {
     sent.is_ok() && rx.await.is_ok()
 }
 
-/// By the way that the shards' jobs take.
+/// Probes the control plane through the job queue that the shards use.
 async fn probe_control_plane(node: &Node) -> bool {
     let (tx, rx) = oneshot::channel();
     let job = async move {

@@ -1,4 +1,4 @@
-//! One connection: commands are read, done in their order, and answered.
+//! One connection to the Redis port: reads commands, executes them in order, and replies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,61 +26,61 @@ use crate::{
     relay::linked_servers::ServerMessage,
 };
 
-/// How long a client may take to show its password.
+/// Time that a client has to authenticate.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What may be said before that.
+/// Limits on commands before authentication.
 const UNAUTHENTICATED_LIMITS: CommandLimits = CommandLimits {
     max_args: 10,
     max_arg_bytes: 1 << 10,
     skip_oversized: false,
 };
 
-/// Words in a command: none that is known here has more.
+/// Maximum number of arguments in a command. No supported command has more.
 const MAX_ARGS: usize = 16;
 
-/// Commands that are begun before the first is answered.
+/// Maximum number of pipelined commands started before the first reply is awaited.
 const MAX_PIPELINED: usize = 1000;
 
-/// Commands that are dealt with in one go.
+/// Number of commands executed before yielding to other tasks.
 const COMMANDS_PER_YIELD: usize = 16;
 
-/// Long commands that are read at once, each of which has to be there within `TRANSFER`.
+/// Maximum number of large commands being read at once. Each must arrive within `TRANSFER_TIMEOUT`.
 pub(super) const MAX_CONCURRENT_LARGE_COMMANDS: usize = 8;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes read at once.
+/// Buffer space reserved for each read.
 const READ_CHUNK_BYTES: usize = 16 << 10;
 
-/// How long events are tried that the node cannot take now, from when they were read: emitters do
-/// not look at answers. The client for Python waits 5 s for one, and then publishes all of it
-/// again.
+/// Time for which a failing emit is retried, counted from when it was read. The node must retry
+/// because emitters ignore replies. Stays below the 5 s after which the Python client publishes
+/// everything again.
 const EMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What is left of that at least for an event that had to wait for those before it.
+/// Minimum retry time for an emit that had to wait for earlier ones.
 const MIN_EMIT_RETRY_TIME: Duration = Duration::from_millis(500);
 
-/// From one try to the next.
+/// Delay between retries of an emit.
 const EMIT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// One connection.
+/// State of one connection to the Redis port.
 pub(super) struct Client {
     server: Arc<RedisServer>,
-    /// The password, once it was good.
+    /// The API key, once the client has authenticated.
     api_key: Option<String>,
     scopes: Scopes,
     resp3: bool,
-    /// What it publishes has one order.
+    /// Keeps this connection's emits in order.
     order: EmitOrder,
-    /// Until when what was read last is tried.
+    /// Retry deadline for the most recently read commands.
     retry_deadline: Instant,
 }
 
-/// An answer, or what it waits for.
+/// Result of starting a command: a reply, or an emit that must be awaited.
 enum Outcome {
     Ready(Reply),
     Pending(Box<RetryableEmit>),
-    /// The last.
+    /// A final reply, after which the connection is closed.
     Close(Reply),
 }
 
@@ -96,7 +96,7 @@ impl Client {
         }
     }
 
-    /// Serves it to its end. Before it has shown a password it gives way to others.
+    /// Serves the connection until it ends. It can be evicted until it has authenticated.
     pub(super) async fn serve(mut self, mut stream: TcpStream, mut permit: ConnectionPermit) {
         let mut buffer = resp::CommandBuffer::default();
         let authenticated = timeout(AUTH_TIMEOUT, async {
@@ -115,7 +115,8 @@ impl Client {
             return;
         }
         let _permit = permit.into_permanent();
-        // What came with the password has waited: the greeting's end must not cut it short.
+        // Commands pipelined after AUTH run only now, so that the authentication timeout cannot
+        // interrupt them.
         if !self.reply(&mut stream, &mut buffer).await {
             return;
         }
@@ -127,7 +128,7 @@ impl Client {
                 }
                 continue;
             }
-            // It has begun to say something long.
+            // A large command is partly read.
             let Ok(_large_permit) = server.large_command_permits.acquire().await else {
                 return;
             };
@@ -143,8 +144,10 @@ impl Client {
         }
     }
 
-    /// Reads something and answers what can be answered; false at the end. What is not there in time is given
-    /// up, and the connection goes on.
+    /// Reads once, then executes and replies to all complete commands. Returns `false` when the
+    /// connection should close.
+    ///
+    /// A command that is still incomplete at `deadline` is skipped, and the connection stays open.
     async fn read_and_reply(
         &mut self,
         stream: &mut TcpStream,
@@ -166,11 +169,12 @@ impl Client {
         self.reply(stream, buffer).await
     }
 
-    /// Answers what was read; false at the end.
+    /// Executes the buffered commands and writes their replies. Returns `false` when the connection
+    /// should close.
     async fn reply(&mut self, stream: &mut TcpStream, buffer: &mut resp::CommandBuffer) -> bool {
         let (replies, is_last) = self.pipeline(buffer).await;
         if buffer.bytes.is_empty() {
-            // Else it would keep the memory of the longest command.
+            // Release the buffer, which would otherwise stay as large as the largest command.
             buffer.bytes = BytesMut::new();
         }
         let mut bytes = Vec::new();
@@ -181,13 +185,13 @@ impl Client {
         matches!(written, Ok(Ok(()))) && !is_last
     }
 
-    /// Does all that was asked for so far, or up to the first good password; returns the answers, and whether the
-    /// connection ends with them.
+    /// Executes the buffered commands, stopping early after a successful authentication. Returns
+    /// the replies, and whether to close the connection after them.
     async fn pipeline(&mut self, buffer: &mut resp::CommandBuffer) -> (Vec<Reply>, bool) {
         let mut replies = Vec::new();
         let was_unauthenticated = self.api_key.is_none();
         self.retry_deadline = Instant::now() + EMIT_RETRY_TIMEOUT;
-        // It may have been revoked.
+        // The key may have been revoked since the last read.
         if let Some(api_key) = self.api_key.clone()
             && let Err(reason) = self.authenticate(api_key).await
         {
@@ -215,7 +219,7 @@ impl Client {
                     has_more = false;
                 }
                 if pipeline.len() % COMMANDS_PER_YIELD == 0 {
-                    // Others have work, too.
+                    // Let other tasks run.
                     tokio::task::yield_now().await;
                 }
             }
@@ -226,7 +230,7 @@ impl Client {
                         let server = &self.server;
                         let committed = commit(&server.local, *pending).await;
                         replies.push(match committed {
-                            // Redis would count servers.
+                            // Redis would reply with the number of subscribed servers.
                             Ok(()) => Reply::Integer(1),
                             Err(reason) => server.error_log.report(&reason),
                         });
@@ -254,7 +258,8 @@ impl Client {
         }
     }
 
-    /// Of a command that was too long. Programs that end with an error go on with their next event.
+    /// Returns the reply to a command that was skipped. A PUBLISH is only logged, so that emitters
+    /// that crash on errors continue with their next event.
     fn skipped_command(&self, skipped_command: &SkippedCommand) -> Reply {
         let RedisServer {
             max_event_bytes,
@@ -315,7 +320,7 @@ impl Client {
         let report_failure = |reason: &str| Outcome::Ready(error_log.report(reason));
         let action = match emitter_message::parse(channel, message) {
             Ok(action) => action,
-            // Whoever writes pickle is a program of Python's, which shows the error.
+            // Channels without `#` come from python-socketio, which displays the error.
             Err(reason) if !channel.contains('#') => {
                 let reason =
                     format!("ERR what came on channel {channel:.80} is not understood: {reason}");
@@ -334,7 +339,7 @@ impl Client {
                 report_failure("to act on sockets, the API key needs the scope `admin`, too")
             }
             EmitterAction::SocketAction(target, act) => {
-                // Whoever is to leave gets the last words.
+                // Deliver earlier emits first, so that a client receives them before it is removed.
                 local.hub.wait_for_delivery(&mut self.order).await;
                 let found = relay.socket_action(local, target, act).await;
                 if !found.unresponsive.is_empty() {
@@ -352,21 +357,21 @@ impl Client {
     }
 }
 
-/// An event that was taken in, and is tried again until then if it cannot be kept.
+/// An accepted emit, with the request for retrying it until `deadline` if it cannot be committed.
 struct RetryableEmit {
     pending: PendingEmit,
     request: EmitRequest,
     deadline: Instant,
 }
 
-/// Takes in an event, after all that came before it.
+/// Starts an emit, ordered after the connection's earlier ones.
 async fn begin_emit(
     local: &LocalNode,
     order: &mut EmitOrder,
     deadline: Instant,
     mut request: EmitRequest,
 ) -> Result<RetryableEmit, String> {
-    // Tried again, it is sent once.
+    // The id deduplicates retries.
     request.id = Some(format!("redis:{}", random::base62(16)));
     let deadline = deadline.max(Instant::now() + MIN_EMIT_RETRY_TIME);
     loop {
@@ -388,7 +393,7 @@ async fn begin_emit(
     }
 }
 
-/// Waits until an event is kept, if it has to be.
+/// Waits until an emit to recoverable rooms is committed, retrying until its deadline.
 async fn commit(local: &LocalNode, retryable: RetryableEmit) -> Result<(), String> {
     let RetryableEmit {
         pending,
@@ -407,9 +412,9 @@ async fn commit(local: &LocalNode, retryable: RetryableEmit) -> Result<(), Strin
     retryable.unwrap_or_else(|_| Err("it could not be kept in time".to_owned()))
 }
 
-/// An event as linked servers say it to one another.
+/// Encodes a `serverSideEmit` in the format that linked servers use among themselves.
 fn encode_server_side_emit(namespace: &str, args: &[Box<RawValue>]) -> ServerMessage {
-    /// What the adapter of Socket.IO calls it.
+    /// Message type in Socket.IO's cluster adapter.
     const SERVER_SIDE_EMIT: u8 = 9;
     const SENDER_ID: &str = "redis";
     let message = json!({

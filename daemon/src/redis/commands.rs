@@ -1,38 +1,39 @@
-//! PURE: what Redis' clients say when they connect, and what they are answered.
+//! PURE: parses the Redis commands that emitters use, and replies to those that need no state.
 
 use bytes::Bytes;
 
 use super::resp::Reply;
 
-/// What a client is told that wants more than this port has.
+/// Explanation appended to errors about unsupported commands.
 const UNSUPPORTED_HINT: &str = "this is Tidings, which takes PUBLISH from Socket.IO's emitters";
 
-/// The version of Redis whose protocol is spoken: some clients look at it.
+/// Redis version to report. Some clients check it.
 const REDIS_VERSION: &str = "7.2.0";
 
-/// What a command comes to.
+/// A parsed command.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Command {
-    /// This is the answer.
+    /// A command whose reply is already known.
     Reply(Reply),
-    /// The client shows a password, and may want another version of the protocol.
+    /// AUTH, or HELLO with credentials, which may also switch the protocol version.
     Auth {
         password: String,
         hello: Option<Hello>,
     },
-    /// The client wants to know whom it talks to.
+    /// HELLO without credentials, which asks for server information.
     Hello(Hello),
-    /// An event.
+    /// PUBLISH, which carries an emitter's message.
     Publish { channel: String, message: Bytes },
-    /// The client leaves.
+    /// QUIT, which closes the connection.
     Quit,
 }
 
-/// The version of the protocol that is to be spoken; as before, if none is named.
+/// Protocol version requested by HELLO: `Some(true)` for RESP3, `Some(false)` for RESP2, and `None`
+/// to keep the current one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hello(pub(super) Option<bool>);
 
-/// Understands a command of a client that has shown a good password, or not yet.
+/// Parses a command. Before authentication, only AUTH, HELLO and QUIT are allowed.
 pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
     let text = |at: usize| args.get(at).map(|arg| String::from_utf8_lossy(arg));
     let name = text(0).unwrap_or_default().to_ascii_uppercase();
@@ -40,7 +41,7 @@ pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
     let arity = || error(format!("ERR wrong number of arguments for '{name}'"));
     match &*name {
         "AUTH" => match (args.len(), text(args.len().saturating_sub(1))) {
-            // With a user's name or without.
+            // The username is optional.
             (2 | 3, Some(password)) => Command::Auth {
                 password: password.into_owned(),
                 hello: None,
@@ -88,7 +89,7 @@ pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
     }
 }
 
-/// `HELLO [2|3 [AUTH user password] [SETNAME name]]`.
+/// Parses `HELLO [2|3 [AUTH user password] [SETNAME name]]`.
 fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
     let error = |message: &str| Command::Reply(Reply::Error(message.to_owned()));
     let version = match args.get(1).map(|arg| &arg[..]) {
@@ -121,14 +122,14 @@ fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
     }
 }
 
-/// What is said of a command that was too long to be read, and is none that emitters need.
+/// Returns the error for an oversized command other than PUBLISH.
 pub(super) fn oversized_error(name: &str, arg_count: usize, bytes: usize) -> String {
     format!(
         "ERR the command '{name}' with {arg_count} words and {bytes} bytes is not known: {UNSUPPORTED_HINT}"
     )
 }
 
-/// Whom a client talks to.
+/// Returns the server information that HELLO replies with.
 pub(super) fn hello_reply(resp3: bool) -> Reply {
     let text = |text: &str| Reply::Bulk(text.to_owned());
     Reply::Map(vec![

@@ -1,4 +1,5 @@
-//! PURE: from what an emitter publishes to what is to be done. `docs/emitters.md` lists the emitters.
+//! PURE: parses the messages that Socket.IO emitters publish. `docs/emitters.md` lists the
+//! emitters.
 
 use std::marker::PhantomData;
 
@@ -17,20 +18,21 @@ use crate::{
     shard::target::{SocketAction, Target},
 };
 
-/// What is to be done.
+/// The action that an emitter's message requests.
 #[derive(Debug)]
 pub(super) enum EmitterAction {
-    /// An event for clients.
+    /// Emit an event to clients.
     Emit(EmitRequest),
-    /// Something with their sockets.
+    /// Make sockets join or leave rooms, or disconnect them.
     SocketAction(Target, SocketAction),
-    /// An event for the servers that are linked: its namespace, name and arguments.
+    /// Send an event to linked servers: its namespace, then its name and arguments.
     ServerEvent(String, Vec<Box<RawValue>>),
 }
 
-/// Understands a message on a channel, or says why not.
+/// Parses a message published on `channel`.
 pub(super) fn parse(channel: &str, message: &Bytes) -> Result<EmitterAction, String> {
-    // PREFIX#NAMESPACE#, and perhaps ROOM#; requests are on PREFIX-request#NAMESPACE#.
+    // Events use PREFIX#NAMESPACE#, optionally followed by ROOM#. Requests use
+    // PREFIX-request#NAMESPACE#.
     match channel.split_once('#') {
         Some((prefix, rest)) if prefix.ends_with("-request") => {
             adapter_request(rest.trim_end_matches('#'), message)
@@ -44,14 +46,14 @@ pub(super) fn parse(channel: &str, message: &Bytes) -> Result<EmitterAction, Str
     }
 }
 
-/// `[uid, packet, {rooms, except, flags}]`.
+/// Parses an event in the format `[uid, packet, {rooms, except, flags}]`.
 fn parse_broadcast(
     namespace: &str,
     room: Option<&str>,
     message: &Bytes,
 ) -> Result<EmitterAction, String> {
     let Message(packet, options) = message_pack::decode(message, PhantomData)?;
-    // The channel of some has no namespace.
+    // Some emitters omit the namespace from the channel name.
     let named = packet.nsp.filter(|name| !name.is_empty());
     let namespace = named.as_deref().unwrap_or(namespace);
     let data = packet.data.ok_or("the packet has no data")?;
@@ -61,7 +63,8 @@ fn parse_broadcast(
         attachments: data.attachments,
     };
     let (mut rooms, mut except) = (options.rooms, options.except);
-    // Some publish for each room, and name all of them each time: the first that a client is in counts.
+    // Some emitters publish once per room, listing all rooms each time. Exclude the earlier rooms,
+    // so that each client gets the event once.
     if let Some(room) = room
         && let Some(at) = rooms.iter().position(|other| other == room)
     {
@@ -76,7 +79,7 @@ fn parse_broadcast(
     }))
 }
 
-/// What an emitter publishes, but for its first part, which says who it is.
+/// An emitter's broadcast message, without the leading sender id.
 struct Message(Packet, Options);
 
 /// The event and its namespace.
@@ -86,7 +89,7 @@ struct Packet {
     data: Option<EventData>,
 }
 
-/// To whom it goes.
+/// The recipients of a broadcast, and its flags.
 #[derive(Default)]
 struct Options {
     rooms: Vec<String>,
@@ -94,7 +97,7 @@ struct Options {
     flags: Flags,
 }
 
-/// How it is sent.
+/// Delivery flags of a broadcast.
 #[derive(Default)]
 struct Flags {
     volatile: bool,
@@ -169,7 +172,7 @@ impl KnownFields for Flags {
     }
 }
 
-/// An event as the HTTP API would take it.
+/// Builds an emit request. An empty namespace means `/`.
 fn emit_request(
     namespace: &str,
     rooms: Vec<String>,
@@ -191,7 +194,7 @@ fn emit_request(
     }
 }
 
-/// What servers ask of one another.
+/// Parses a JSON request of the Redis adapter: join, leave, disconnect or `serverSideEmit`.
 fn adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, String> {
     #[derive(Default, Deserialize)]
     struct Options {
@@ -241,7 +244,7 @@ fn adapter_request(namespace: &str, message: &[u8]) -> Result<EmitterAction, Str
     })
 }
 
-/// One name, some, or none. Some are numbers.
+/// Zero, one or several room names, which may be numbers.
 #[derive(Default, Deserialize)]
 #[serde(untagged)]
 enum RoomList {
@@ -275,7 +278,7 @@ impl RoomList {
     }
 }
 
-/// What python-socketio publishes: JSON, and pickle before 5.14.
+/// Parses a python-socketio message. Only JSON is supported; versions before 5.14 send pickle.
 fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
     #[derive(Deserialize)]
     struct Message {
@@ -351,14 +354,15 @@ fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
     })
 }
 
-/// Clients need not read what they could not send.
+/// Applies the nesting limit for client input, so that clients never receive JSON deeper than they
+/// may send.
 fn check_depth(args: &[Box<RawValue>]) -> Result<(), String> {
     let mut args = args.iter();
     args.try_for_each(|arg| check_placeholders(arg.get(), 0))
         .map_err(|error| error.to_string())
 }
 
-/// The arguments with placeholders, and what these stand for, in base64.
+/// Splits the data of a binary event into its arguments and its base64-decoded attachments.
 fn split_attachments(data: Vec<Box<RawValue>>) -> Result<(Vec<Box<RawValue>>, Vec<Bytes>), String> {
     let mut data = data.into_iter();
     let args = data.next().ok_or("the event has no data")?;
@@ -445,7 +449,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever publishes: MessagePack of Node's emitters, JSON of servers and of Python's.
+        /// Covers all formats: MessagePack from Node emitters, and JSON from adapters and Python.
         #[test]
         fn memory_is_bounded_for_any_input(
             parts in [msgpack(), msgpack(), msgpack()],

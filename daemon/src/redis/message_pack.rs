@@ -1,7 +1,7 @@
-//! PURE: MessagePack as Socket.IO's emitters write it, and the JSON that clients get.
+//! PURE: converts the MessagePack of Socket.IO emitters to JSON for clients.
 //!
-//! Values become JSON while they are read. No tree stands between, and a map's keys are words: so what is
-//! made takes a few times the bytes that were sent, however these are nested.
+//! Values are converted while they are read, without an intermediate tree, and map keys must be
+//! scalars. Memory use is thus a small multiple of the input size, however deeply it is nested.
 
 mod scalars;
 
@@ -15,13 +15,14 @@ use serde_json::{json, value::RawValue};
 use crate::app::accounts::{MAX_TIMESTAMP_MS, rfc3339};
 pub(super) use scalars::{KnownFields, LenientMap, RoomNames, Scalar};
 
-/// As deep as JSON may be here.
+/// Maximum nesting depth of a message.
 const MAX_DEPTH: usize = 128;
 
-/// Arguments of an event, and attachments: each takes far more memory than its one byte.
+/// Maximum number of arguments, and of attachments, in an event. Each can take far more memory than
+/// its one byte of input.
 const MAX_ARGS: usize = 10_000;
 
-/// Reads a message.
+/// Decodes a MessagePack message with `seed`.
 pub(super) fn decode<'de, S: DeserializeSeed<'de>>(
     message: &'de [u8],
     seed: S,
@@ -32,7 +33,7 @@ pub(super) fn decode<'de, S: DeserializeSeed<'de>>(
     value.map_err(|error| error.to_string())
 }
 
-/// An event as it is sent: its name, then its arguments as JSON, in which bytes are attachments.
+/// An event's name and its arguments as JSON. Binary values are extracted as attachments.
 #[derive(Debug, Default)]
 pub(super) struct EventData {
     pub(super) name: Option<String>,
@@ -86,7 +87,8 @@ fn into_raw_value(text: Vec<u8>) -> Box<RawValue> {
     RawValue::from_string(text).expect("it is put together from JSON")
 }
 
-/// Writes a value as JSON behind what there is; says whether there is one: `undefined` is none.
+/// Appends a MessagePack value to a buffer as JSON. Yields `false` for `undefined`, for which
+/// nothing is written.
 struct JsonWriter<'a> {
     text: &'a mut Vec<u8>,
     attachments: &'a mut Vec<Bytes>,
@@ -102,7 +104,7 @@ impl JsonWriter<'_> {
         serde_json::to_writer(text, value).expect("memory takes all, and JSON every text");
     }
 
-    /// The same place again, for a value inside of this one.
+    /// Returns a writer to the same buffers, for a nested value.
     fn reborrow(&mut self) -> JsonWriter<'_> {
         JsonWriter {
             text: self.text,
@@ -142,7 +144,7 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
         Ok(self.append(&value.to_string()))
     }
 
-    /// There is no JSON for what is no number.
+    /// NaN and infinity become `null`, since JSON cannot represent them.
     fn visit_f64<E>(self, value: f64) -> Result<bool, E> {
         Ok(self.append(&json!(value).to_string()))
     }
@@ -208,7 +210,7 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
     }
 }
 
-/// What notepack makes of `undefined` and of a date, and a timestamp of MessagePack's own.
+/// A MessagePack extension value: notepack's `undefined` or date, or a standard timestamp.
 #[derive(Debug, PartialEq)]
 enum Extension {
     Undefined,
@@ -238,7 +240,7 @@ impl Extension {
 }
 
 impl<'de> Deserialize<'de> for Extension {
-    /// Its kind, then its bytes.
+    /// Decodes the extension type, followed by its data.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (kind, data) = <(i8, &[u8])>::deserialize(deserializer)?;
         Ok(Self::decode(kind, data))
@@ -258,7 +260,7 @@ mod tests {
         decode(message, PhantomData)
     }
 
-    /// A value as JSON, and its attachments.
+    /// Converts a message to JSON and its attachments.
     fn json(message: &[u8]) -> Result<(String, Vec<Bytes>), String> {
         let (mut text, mut attachments) = (Vec::new(), Vec::new());
         let into = JsonWriter {
@@ -274,7 +276,7 @@ mod tests {
         let message =
             b"\x9a\xc0\xc3\xff\xcd\x01\x00\xcb\x3f\xf8\0\0\0\0\0\0\xa1\xc4\xc4\x02\x01\x02\
             \x82\xa1a\x01\xa1b\xd4\0\0\xd7\0\0\0\x01\x99\x1b\xbf\xd4\0\xcb\x7f\xf8\0\0\0\0\0\0";
-        // A text that is no UTF-8 counts as bytes.
+        // A string that is not valid UTF-8 is treated as binary.
         let (text, attachments) = json(message).unwrap();
         let expected = r#"[null,true,-1,256,1.5,{"_placeholder":true,"num":0},{"_placeholder":true,"num":1},{"a":1},"2025-09-05T21:19:40.544Z",null]"#;
         assert_eq!(text, expected);
@@ -337,7 +339,7 @@ mod tests {
     proptest! {
         #[test]
         fn memory_is_bounded_for_any_input(message in msgpack()) {
-            // Attachments without a byte take the most: two bytes of MessagePack, 30 of JSON.
+            // Empty attachments expand the most: two bytes of MessagePack become 30 of JSON.
             assert_memory_bound(100, &message, || drop(json(&message)));
             assert_memory_bound(100, &message, || drop(decode_as::<EventData>(&message)));
             assert_memory_bound(100, &message, || drop(decode_as::<RoomNames>(&message)));

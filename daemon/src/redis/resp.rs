@@ -1,4 +1,4 @@
-//! PURE: Redis' protocol, RESP 2 and 3: commands are read, answers written.
+//! PURE: the Redis wire protocol, RESP2 and RESP3. Parses commands and encodes replies.
 
 mod skip;
 
@@ -9,54 +9,54 @@ use bytes::{Buf, Bytes, BytesMut};
 pub(super) use skip::SkippedCommand;
 use skip::Skipper;
 
-/// The longest line that is no value.
+/// Maximum length of a header line or inline command.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// What a command may have besides its longest word.
+/// Maximum size of a command beyond the limit for a single argument.
 const MAX_COMMAND_OVERHEAD: usize = 64 << 10;
 
-/// Bytes that a connection may keep without asking.
+/// Size above which a buffered command needs a large-command permit.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
-/// What is said of a command whose client is not waited for.
+/// Error for an oversized command when skipping is not allowed.
 const OVERSIZED_ERROR: &str = "too many words in a command, or too long a word";
 
-/// What one command may have.
+/// Size limits for one command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandLimits {
-    /// Words, its name among them.
+    /// Maximum number of arguments, including the command name.
     pub(super) max_args: usize,
-    /// Bytes in a word.
+    /// Maximum size of one argument.
     pub(super) max_arg_bytes: usize,
-    /// Whether one with more is passed over. Else nothing is read after it.
+    /// Whether an oversized command is skipped. Otherwise it is a protocol error.
     pub(super) skip_oversized: bool,
 }
 
-/// What came is no command; nothing that follows can be understood either.
+/// The input is not valid RESP. The connection cannot be resynchronized after this.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Protocol error: {0}")]
 pub(super) struct ProtocolError(&'static str);
 
-/// A command.
+/// A command taken from the input buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedCommand {
-    /// Its words; an empty line has none.
+    /// The command's name and arguments. Empty for a blank line.
     Args(Vec<Bytes>),
-    /// It was too long, and is gone.
+    /// The command was too large or too slow, and was discarded.
     Skipped(SkippedCommand),
 }
 
-/// What a client has said, until it is dealt with.
+/// Input buffer of a connection, from which commands are parsed.
 #[derive(Debug, Default)]
 pub(super) struct CommandBuffer {
-    /// What comes next is written to its end.
+    /// Unparsed input. New data is appended to it.
     pub(super) bytes: BytesMut,
-    /// A command that is too long, on its way past.
+    /// State of an oversized command that is being discarded.
     skipper: Option<Skipper>,
 }
 
 impl CommandBuffer {
-    /// Takes the first command out of it; `None` if it is not whole yet.
+    /// Removes and returns the first command, or `None` if it is incomplete.
     pub(super) fn next_command(
         &mut self,
         limits: CommandLimits,
@@ -73,7 +73,7 @@ impl CommandBuffer {
                 Scan::Complete(args, end) => {
                     let command = self.bytes.split_to(end).freeze();
                     if end > LARGE_COMMAND_BYTES {
-                        // It would keep the memory of the longest command.
+                        // Copy the remainder, so that the large allocation can be freed.
                         self.bytes = BytesMut::from(&self.bytes[..]);
                     }
                     let args = args.into_iter().map(|range| command.slice(range));
@@ -100,7 +100,7 @@ impl CommandBuffer {
         Ok(None)
     }
 
-    /// Gives up a command that is long and does not come to its end; false if there is none.
+    /// Starts discarding a large command that has stalled. Returns `false` if there is none.
     pub(super) fn skip_stalled(&mut self) -> bool {
         let short = CommandLimits {
             max_args: LARGE_COMMAND_BYTES,
@@ -115,21 +115,21 @@ impl CommandBuffer {
         self.skipper.is_some()
     }
 
-    /// Whether it is more than a client may have here without asking.
+    /// Returns whether the buffered input needs a large-command permit.
     pub(super) fn is_large(&self) -> bool {
         self.bytes.len() > LARGE_COMMAND_BYTES
     }
 }
 
-/// What the first bytes are.
+/// Result of scanning the start of the input.
 enum Scan {
-    /// Something that is not whole yet.
+    /// More input is needed.
     Incomplete,
-    /// A line, as people type it, with its end.
+    /// An inline command, with its end offset.
     Inline(usize),
-    /// A command: where its words are, and its end.
+    /// A multibulk command: the range of each argument, and its end offset.
     Complete(Vec<Range<usize>>, usize),
-    /// One that is longer than it may be.
+    /// A command that exceeds the limits.
     Oversized(Skipper),
 }
 
@@ -140,10 +140,10 @@ fn scan(bytes: &[u8], limits: CommandLimits) -> Result<Scan, ProtocolError> {
     let Some(count) = first.strip_prefix(b"*") else {
         return Ok(Scan::Inline(at));
     };
-    /// Redis allows as many.
+    /// Matches the limit of Redis.
     const MAX_MULTIBULK_LEN: usize = 1 << 20;
     let count = number(count).ok_or(ProtocolError("invalid multibulk length"))?;
-    // Redis takes a list of -1 words for one of none.
+    // Redis treats a count of -1 as an empty command.
     let count = usize::try_from(count).unwrap_or_default();
     if count > MAX_MULTIBULK_LEN {
         return Err(ProtocolError("invalid multibulk length"));
@@ -179,9 +179,9 @@ fn scan(bytes: &[u8], limits: CommandLimits) -> Result<Scan, ProtocolError> {
     Ok(Scan::Complete(args, at))
 }
 
-/// The length that the head of a word says.
+/// Parses the length from the `$<len>` header of a bulk string.
 fn bulk_len(head: &[u8]) -> Result<usize, ProtocolError> {
-    /// Redis takes no longer word either.
+    /// Matches the limit of Redis.
     const MAX_BULK_LEN: usize = 512 << 20;
     let len = head
         .strip_prefix(b"$")
@@ -191,18 +191,20 @@ fn bulk_len(head: &[u8]) -> Result<usize, ProtocolError> {
         .ok_or(ProtocolError("invalid bulk length"))
 }
 
-/// A command as people type it.
+/// Splits an inline command at whitespace.
 fn parse_inline(buffer: &mut BytesMut, end: usize) -> Vec<Bytes> {
     let line = buffer.split_to(end).freeze();
     let args = line.split(u8::is_ascii_whitespace);
     let args = args.filter(|arg| !arg.is_empty());
-    // Of a line of short ones many times as much would be taken while the list grows.
+    // Allocate the exact size. For many short arguments, growing the list would take many times the
+    // input size.
     let mut list = Vec::with_capacity(args.clone().count());
     list.extend(args.map(|arg| line.slice_ref(arg)));
     list
 }
 
-/// The line that begins at a place, without its end, and where the next begins.
+/// Returns the line that starts at `begin`, without its terminator, and the offset of the next
+/// line.
 fn line(buffer: &[u8], begin: usize) -> Result<Option<(&[u8], usize)>, ProtocolError> {
     let rest = &buffer[begin..];
     let window = &rest[..rest.len().min(MAX_LINE_BYTES)];
@@ -221,12 +223,12 @@ fn number(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// An answer.
+/// A reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// A word such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(&'static str),
-    /// A code, then why.
+    /// An error code followed by a message.
     Error(String),
     Integer(i64),
     Bulk(String),
@@ -235,7 +237,7 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    /// Writes it; RESP 2 has no maps, but lists in their place.
+    /// Appends the encoded reply to `into`. RESP2 has no maps, so they become flat arrays.
     pub(super) fn write(&self, resp3: bool, into: &mut Vec<u8>) {
         let mut line = |head: char, text: &str| {
             into.extend(format!("{head}{text}\r\n").bytes());
@@ -294,7 +296,7 @@ mod tests {
         }
     }
 
-    /// The words of the next command.
+    /// Returns the arguments of the next command.
     fn args(buffer: &mut CommandBuffer) -> Option<Vec<Bytes>> {
         match buffer.next_command(STRICT_LIMITS).unwrap()? {
             ParsedCommand::Args(args) => Some(args),
@@ -313,7 +315,7 @@ mod tests {
     }
 
     proptest! {
-        /// However the bytes come in.
+        /// Parsing does not depend on how the input is split into chunks.
         #[test]
         fn commands_round_trip_in_any_chunking(
             commands in proptest::collection::vec(
@@ -332,7 +334,7 @@ mod tests {
             prop_assert!(buffer.bytes.is_empty());
         }
 
-        /// What is too long goes past, and all else comes through.
+        /// Oversized commands are skipped, and the others are parsed normally.
         #[test]
         fn oversized_commands_are_skipped(
             commands in vec(vec(vec(any::<u8>(), 0..90), 1..12), 0..6),

@@ -1,4 +1,4 @@
-//! What this node has done with each stream.
+//! Per-stream metrics of this node.
 
 use std::sync::{
     Arc,
@@ -7,32 +7,32 @@ use std::sync::{
 
 use crate::{clock::now_ms, config::Stream};
 
-/// How long health tells that changes were missed.
+/// Time for which health reports mention a gap in a stream.
 const GAP_REPORT_WINDOW_MS: u64 = 60 * 60 * 1000;
 
-/// One stream.
+/// Metrics of one change stream.
 #[derive(Debug, Default)]
 pub(crate) struct StreamMetrics {
     pub(crate) name: String,
-    /// Whether this node has it open.
+    /// Whether this node has the stream open.
     pub(crate) is_reading: AtomicBool,
-    /// Changes that became events.
+    /// Changes emitted as events.
     pub(crate) emitted: AtomicU64,
-    /// Changes that cannot become events.
+    /// Changes that could not be converted into events.
     pub(crate) skipped: AtomicU64,
-    /// Emits that were refused and tried again.
+    /// Emits that failed and were retried.
     pub(crate) retried: AtomicU64,
-    /// How often changes were missed.
+    /// Number of gaps, in which changes were missed.
     pub(crate) gaps: AtomicU64,
-    /// When that was last, Unix milliseconds.
+    /// Time of the last gap, in Unix milliseconds.
     last_gap_ms: AtomicU64,
-    /// The time of the place that this node has read up to, Unix seconds; 0 if it is not the reader.
+    /// Timestamp of the current resume token in Unix seconds; 0 if another node reads the stream.
     position_s: AtomicU64,
-    /// Whether it was said that MongoDB has no change streams.
+    /// Whether the lack of change stream support has been logged.
     unsupported: AtomicBool,
 }
 
-/// The figures of these streams.
+/// Creates the metrics for each of `streams`.
 pub(crate) fn metrics_for_streams(streams: &[Stream]) -> Vec<Arc<StreamMetrics>> {
     let metrics = |stream: &Stream| {
         Arc::new(StreamMetrics {
@@ -44,7 +44,7 @@ pub(crate) fn metrics_for_streams(streams: &[Stream]) -> Vec<Arc<StreamMetrics>>
 }
 
 impl StreamMetrics {
-    /// Changes were missed.
+    /// Records that changes were missed.
     pub(super) fn record_gap(&self) {
         self.gaps.fetch_add(1, Relaxed);
         self.last_gap_ms.store(now_ms(), Relaxed);
@@ -55,7 +55,8 @@ impl StreamMetrics {
             .store(unix_seconds.unwrap_or(0).into(), Relaxed);
     }
 
-    /// How far this node is behind MongoDB's writes; 0 if it is not the reader.
+    /// Returns how far the reader lags behind MongoDB's writes, or 0 if this node is not the
+    /// reader.
     pub(crate) fn lag_seconds(&self) -> u64 {
         match self.position_s.load(Relaxed) {
             0 => 0,
@@ -63,17 +64,18 @@ impl StreamMetrics {
         }
     }
 
-    /// MongoDB has no change streams; true if that is to be said, which is once.
+    /// Records that MongoDB lacks change streams. Returns `true` the first time, when it should be
+    /// logged.
     pub(super) fn unsupported(&self) -> bool {
         !self.unsupported.swap(true, Relaxed)
     }
 
-    /// A change cannot become an event; true if that is to be said, which is ever more rarely.
+    /// Counts a skipped change. Returns whether to log it, which is at every power of two.
     pub(super) fn record_skip(&self) -> bool {
         (self.skipped.fetch_add(1, Relaxed) + 1).is_power_of_two()
     }
 
-    /// When changes were missed last, if that was not long ago.
+    /// Returns the time of the last gap if it is within `GAP_REPORT_WINDOW_MS`.
     pub(crate) fn recent_gap_ms(&self) -> Option<u64> {
         let at = self.last_gap_ms.load(Relaxed);
         (at > 0 && now_ms().saturating_sub(at) < GAP_REPORT_WINDOW_MS).then_some(at)

@@ -1,5 +1,7 @@
-//! From an open stream to the rooms. What goes to one room goes there in order, one after the other;
-//! different rooms do not wait for each other. How far all of it has come is told in order.
+//! Emits the changes of an open stream to rooms.
+//!
+//! Emits to one room are sequential and ordered, while different rooms proceed concurrently.
+//! Progress is reported in stream order.
 
 use std::{
     collections::VecDeque,
@@ -31,25 +33,25 @@ use crate::{
     hub::LocalNode,
 };
 
-/// Steps that were read and wait.
+/// Capacity of the queue between the reading task and the pump.
 const STEP_QUEUE_CAPACITY: usize = 64;
 
-/// Emits under way at once.
 const MAX_IN_FLIGHT_EMITS: usize = 64;
 
-/// How long an emit that was refused waits at first, and at most.
+/// Initial and maximum backoff after a failed emit.
 const EMIT_BACKOFF_RANGE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(2));
 
-/// How often it is tried whether a MongoDB without change streams has them by now, and how often
-/// health is told meanwhile: it would forget.
+/// For a MongoDB without change streams: the retry interval, and the interval at which the error is
+/// re-reported so that it does not expire from health reports.
 const UNSUPPORTED_RETRY_INTERVALS: (Duration, Duration) =
     (Duration::from_secs(30), Duration::from_secs(5));
 
-/// How long a node that stops waits for the emits in flight. The next reader repeats the others.
+/// Time for which a stopping node waits for in-flight emits. The next reader repeats the unfinished
+/// ones.
 const FINISH_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// What the reading of a stream stands on.
+/// Settings and handles needed to read one stream.
 pub(crate) struct StreamContext {
     pub(super) local: Arc<LocalNode>,
     pub(super) mongo: Mongo,
@@ -58,13 +60,13 @@ pub(crate) struct StreamContext {
     watch: WatchSpec,
 }
 
-/// The task that reads and emits; it ends when this is dropped.
+/// Handle to the task that reads and emits. Dropping it aborts the task.
 pub(super) struct Pump {
     _task: JoinSet<()>,
     finish: CancellationToken,
 }
 
-/// How reading ends.
+/// Reason why a pump stopped.
 #[derive(Clone, Copy)]
 enum PumpExit {
     Broken,
@@ -72,10 +74,10 @@ enum PumpExit {
     Finished,
 }
 
-/// What is under way, for the order of rooms.
+/// In-flight emits, which complete in stream order with their resume token and change count.
 type InFlight = FuturesOrdered<BoxFuture<(ResumePoint, i64)>>;
 
-/// The stream is open.
+/// Guard that marks the stream as open in the metrics.
 struct ReadingGuard<'a>(&'a StreamMetrics);
 
 impl<'a> ReadingGuard<'a> {
@@ -113,7 +115,7 @@ impl StreamContext {
         }
     }
 
-    /// The emit that a change becomes; why there is none.
+    /// Converts a changed document into an emit request, or returns the reason for skipping it.
     fn build_request(
         &self,
         token: &ResumePoint,
@@ -151,7 +153,7 @@ impl StreamContext {
         }
     }
 
-    /// Emits until that is accepted, or can never be.
+    /// Emits with exponential backoff until the emit is accepted or fails permanently.
     async fn emit_with_retry(
         &self,
         request: EmitRequest,
@@ -159,7 +161,8 @@ impl StreamContext {
     ) {
         let (mut backoff, max_backoff) = EMIT_BACKOFF_RANGE;
         loop {
-            // Another node may read the stream by now; this one is told soon.
+            // Do not emit past the lease: another node may hold it, and this task will be stopped
+            // soon.
             if Instant::now() < *lease_deadline.borrow() {
                 match self.local.hub.emit(&self.local, request.clone()).await {
                     Ok(_) => {
@@ -242,13 +245,14 @@ impl Pump {
         }
     }
 
-    /// Reads no more; what was read is still emitted, within [`FINISH_TIMEOUT`].
+    /// Stops reading. Changes that were already read are still emitted, within [`FINISH_TIMEOUT`].
     pub(super) fn finish(&self) {
         self.finish.cancel();
     }
 }
 
-/// Reads steps one after the other. A task of its own, as reading must not be broken off.
+/// Forwards the stream's steps to a channel. Runs in its own task, because reading is not
+/// cancel-safe.
 async fn read_changes(
     mut changes: ChangeReader,
     steps: mpsc::Sender<Result<ChangeStep, ChangeStreamError>>,
@@ -271,7 +275,7 @@ async fn pump(
     inputs: &mpsc::Sender<Input<ResumePoint>>,
 ) -> PumpExit {
     let mut in_flight = InFlight::new();
-    // The rooms of what is under way, in its order.
+    // Room of each entry in `in_flight`, in the same order.
     let mut rooms: VecDeque<Option<String>> = VecDeque::new();
     let mut waiting: Option<(ResumePoint, EmitRequest)> = None;
     let mut passed: Option<ResumePoint> = None;
@@ -296,7 +300,7 @@ async fn pump(
         {
             return end;
         }
-        // All are cancel-safe.
+        // All branches are cancel-safe.
         tokio::select! {
             step = steps.recv(), if has_capacity => match step {
                 Some(Ok(ChangeStep::Change(change))) => match request_for_change(context, change) {
@@ -325,7 +329,7 @@ async fn pump(
     }
 }
 
-/// Says once that there are no change streams, and waits until it is time to try again.
+/// Logs once that change streams are unsupported, and waits until it is time to retry.
 async fn wait_for_streams(context: &StreamContext) -> PumpExit {
     let reason = ChangeStreamError::Unsupported.to_string();
     if context.metrics.unsupported() {
@@ -342,7 +346,7 @@ async fn wait_for_streams(context: &StreamContext) -> PumpExit {
     PumpExit::Broken
 }
 
-/// Takes a place in order for what needs no emit.
+/// Queues a token that needs no emit, so that it is reported in stream order.
 fn push_completed(
     done: (ResumePoint, i64),
     in_flight: &mut InFlight,
@@ -352,7 +356,7 @@ fn push_completed(
     in_flight.push_back(Box::pin(std::future::ready(done)));
 }
 
-/// The emit that a change becomes, or its place if it can be none.
+/// Converts a change into an emit request. If it must be skipped, returns its token as the error.
 fn request_for_change(
     context: &StreamContext,
     change: ChangeEvent,

@@ -1,17 +1,17 @@
-//! PURE: which node reads a stream of changes, and how far it has come.
+//! PURE: state machine that decides which node reads a change stream, and checkpoints its progress.
 //!
-//! A document in MongoDB says who holds the stream, and where to go on. No clock but a node's own
-//! monotonic one is asked, and only for how long something lasts:
+//! A lease document in MongoDB names the holder and stores the resume token. Nodes use only their
+//! own monotonic clocks, and only to measure durations:
 //!
-//! - The holder writes the document again and again; each time its *beat* rises. Who has seen the
-//!   same beat for a whole *term* may take the stream, on the condition that the beat is still that
-//!   one. Taking it raises the *fence*.
-//! - The holder writes on the condition that the fence is its own, and with how much it has done, which
-//!   never falls: what arrives late, from it or from an earlier holder, changes nothing.
-//! - It stops emitting a term after it *asked* for the last write that was answered. The others began
-//!   to wait after that write, so they take over later.
-//! - A place in the stream is written once all changes up to it were accepted: what a holder did
-//!   and did not write down is done again by the next, with the same ids.
+//! - The holder renews the lease periodically, incrementing its `renewals` counter. A node that
+//!   sees the same counter for a full lease duration may claim the lease, conditional on the
+//!   counter being unchanged. A claim increments the `fence`.
+//! - Each renewal is conditional on the holder's fence and on `accepted_count` not decreasing, so a
+//!   delayed write from this or an earlier holder has no effect.
+//! - The holder stops emitting one lease duration after it *sent* its last successful renewal.
+//!   Other nodes started waiting after that write, so failover happens later.
+//! - A resume token is checkpointed only once all changes up to it have been accepted. The next
+//!   holder repeats any later ones with the same ids.
 
 mod lease;
 mod messages;
@@ -22,7 +22,7 @@ pub(crate) use messages::{
 
 use lease::{HeldLease, StreamState};
 
-/// One node's part in one stream.
+/// One node's lease state machine for one stream.
 #[derive(Debug)]
 pub(crate) struct Reader<T> {
     name: String,
@@ -30,33 +30,33 @@ pub(crate) struct Reader<T> {
     claim_count: u64,
     generation: u64,
     state: State<T>,
-    /// A claim whose outcome is not known, and when it was made.
+    /// A claim whose outcome is unknown, and the time it was sent.
     unconfirmed_claim: Option<(String, Millis)>,
 }
 
 #[derive(Debug)]
 enum State<T> {
-    /// Another holds it, or nobody.
+    /// The lease is free or held by another node.
     Watching {
-        /// What was last seen, and since when.
+        /// Last observed lease version, and the time it was first seen.
         last_seen: Option<(LeaseVersion, Millis)>,
-        /// When to look again; never while one look is under way.
+        /// Time of the next poll. `None` while a poll is in flight.
         next_poll_at: Option<Millis>,
     },
     Claiming {
         sent_at: Millis,
         claim: String,
-        /// The node stops: if the claim succeeds, the stream is released at once.
+        /// Whether the node is stopping. If the claim then succeeds, the lease is released at once.
         is_leaving: bool,
     },
     Holding(HeldLease<T>),
-    /// It has left.
+    /// The node has stopped participating.
     Stopped,
 }
 
 impl<T: Clone> Reader<T> {
-    /// A node's part, before it has seen anything. `name` tells it from all others, its own earlier
-    /// starts too.
+    /// Creates a reader that starts by polling the lease. `name` must be unique across nodes and
+    /// restarts.
     pub(crate) fn new(name: String, timing: LeaseTiming, now: Millis) -> Self {
         Self {
             name,
@@ -71,7 +71,7 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// Until when this node may emit, if it reads the stream.
+    /// Returns the time until which this node may emit, if it holds the lease.
     pub(crate) fn lease_expires_at(&self) -> Option<Millis> {
         match &self.state {
             State::Holding(held) => Some(held.expires_at),
@@ -79,7 +79,7 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// The fence under which it reads.
+    /// Returns the fencing token, if this node holds the lease.
     pub(crate) fn fence(&self) -> Option<i64> {
         match &self.state {
             State::Holding(held) => Some(held.fence),
@@ -87,7 +87,7 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// The place up to which all changes were accepted, if it reads the stream.
+    /// Returns the token up to which all changes were accepted, if this node holds the lease.
     pub(crate) fn resume_token(&self) -> Option<&T> {
         match &self.state {
             State::Holding(held) => held.token.as_ref(),
@@ -95,12 +95,12 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// Whether it has left.
+    /// Returns whether the reader has finished shutting down.
     pub(crate) fn is_stopped(&self) -> bool {
         matches!(self.state, State::Stopped)
     }
 
-    /// When time alone changes something.
+    /// Returns the time at which the next `Input::Tick` is due.
     pub(crate) fn next_deadline(&self) -> Option<Millis> {
         match &self.state {
             State::Watching { next_poll_at, .. } => *next_poll_at,
@@ -119,7 +119,7 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// Decides.
+    /// Processes an input and returns the actions to perform.
     pub(crate) fn handle(&mut self, input: Input<T>, now: Millis) -> Vec<Action<T>> {
         let mut actions = Vec::new();
         match input {
@@ -137,7 +137,7 @@ impl<T: Clone> Reader<T> {
         actions
     }
 
-    /// Does what is due.
+    /// Performs the time-based transitions that are due.
     fn run_due_actions(&mut self, now: Millis, actions: &mut Vec<Action<T>>) {
         match &mut self.state {
             State::Watching { next_poll_at, .. } if next_poll_at.is_some_and(|at| at <= now) => {
@@ -169,7 +169,7 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// Another may have the stream.
+    /// Closes the stream, because another node may hold the lease by now.
     fn lose_lease(&mut self, now: Millis, actions: &mut Vec<Action<T>>) {
         actions.push(Action::Close);
         let is_leaving = matches!(&self.state, State::Holding(held) if held.is_leaving);
@@ -179,7 +179,7 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// Looks again then.
+    /// Returns to polling the lease, starting at `now`.
     fn start_watching(&mut self, now: Millis) {
         self.state = State::Watching {
             last_seen: None,
@@ -201,7 +201,7 @@ impl<T: Clone> Reader<T> {
         if let Some((claim, sent_at)) = self.unconfirmed_claim.take()
             && lease.holder == claim
         {
-            // Its answer was lost.
+            // The claim succeeded, but its response was lost.
             return self.start_holding(lease, sent_at);
         }
         let since = match last_seen {
@@ -250,7 +250,7 @@ impl<T: Clone> Reader<T> {
         }
     }
 
-    /// The stream is this node's since it `asked` for it.
+    /// Starts holding the lease, whose duration counts from `sent_at`, the time the claim was sent.
     fn start_holding(&mut self, lease: Lease<T>, sent_at: Millis) {
         self.unconfirmed_claim = None;
         self.state = State::Holding(HeldLease {
@@ -291,7 +291,7 @@ impl<T: Clone> Reader<T> {
             }
             WriteOutcome::Rejected => self.lose_lease(now, actions),
             WriteOutcome::Unknown => {
-                // What it said is said again, a little later.
+                // Resend the checkpoint after a short delay.
                 held.is_token_dirty = held.token.is_some();
                 held.retry_at = now + self.timing.checkpoint_interval;
             }
@@ -320,7 +320,7 @@ impl<T: Clone> Reader<T> {
                 };
             }
             Input::HistoryLost { generation } if is_current(generation) => {
-                // Who asked for nothing earlier than now missed nothing by it.
+                // A stream that was opened without a resume token has missed nothing.
                 let missed = held.token.take().is_some();
                 held.unsaved_gaps += i64::from(missed);
                 if missed {
@@ -361,7 +361,7 @@ impl<T: Clone> Reader<T> {
 mod tests {
     use super::*;
 
-    /// A reader whose claim is in flight, and the lease that it gets.
+    /// Returns a reader with a claim in flight, and the input that grants the claim.
     fn claiming() -> (Reader<u64>, Input<u64>) {
         let lease = Lease {
             version: LeaseVersion {

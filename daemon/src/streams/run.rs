@@ -1,4 +1,4 @@
-//! One stream on this node: does what [`Reader`] decides, and tells it how that went.
+//! Drives one stream's [`Reader`]: executes its actions and feeds back the results.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,25 +16,26 @@ use super::{
 };
 use crate::{hub::LocalNode, ids, shard::context::Phase};
 
-/// Answers that may wait for the loop, which takes them at once.
+/// Capacity of the channel that carries results back to the loop.
 const INPUT_QUEUE_CAPACITY: usize = 64;
 
-/// How often it is looked whether the node leaves.
+/// Interval for checking whether the node is ready or draining.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What is done for one stream.
+/// Executes the actions of one stream's state machine.
 struct Runner {
     context: Arc<StreamContext>,
     started_at: Instant,
     inputs: mpsc::Sender<Input<ResumePoint>>,
-    /// Until when this node may emit.
+    /// Time until which this node may emit.
     lease_deadline: watch::Sender<Instant>,
     pump: Option<Pump>,
-    /// The place of the last opening, and how often the stream was opened there before.
+    /// Resume token of the last attempt to open the stream, and the number of earlier attempts with
+    /// it.
     last_open: Option<(Option<ResumePoint>, u32)>,
 }
 
-/// Reads a stream, as far as it is this node's, until the node leaves.
+/// Competes for a stream's lease and reads the stream while holding it, until the node drains.
 pub(crate) async fn run(context: StreamContext) {
     let context = Arc::new(context);
     let local = context.local.clone();
@@ -51,7 +52,7 @@ pub(crate) async fn run(context: StreamContext) {
         pump: None,
         last_open: None,
     };
-    // Tells this start of this node from all others.
+    // Unique across nodes and restarts.
     let name = format!("{}/{}", local.name(), ids::emit());
     let mut reader = Reader::new(name, LeaseTiming::default(), runner.now());
     let mut input = Input::Tick;
@@ -80,7 +81,7 @@ pub(crate) async fn run(context: StreamContext) {
         let due = reader.next_deadline().map(|at| runner.to_instant(at));
         let next_poll = Instant::now() + DRAIN_POLL_INTERVAL;
         let due = due.map_or(next_poll, |due| due.min(next_poll));
-        // Both are cancel-safe.
+        // Both branches are cancel-safe.
         input = tokio::select! {
             response = input_rx.recv() => response.unwrap_or(Input::Tick),
             () = tokio::time::sleep_until(due) => Input::Tick,
@@ -88,7 +89,8 @@ pub(crate) async fn run(context: StreamContext) {
     }
 }
 
-/// Waits until emits reach all of the cluster; false if the node leaves before.
+/// Waits until the node has joined, so that emits reach the whole cluster. Returns `false` if it
+/// starts draining first.
 async fn wait_until_ready(local: &LocalNode) -> bool {
     while local.phase() == Phase::Starting || local.peers.is_joining() {
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
@@ -183,7 +185,7 @@ impl Runner {
         let inputs = self.inputs.clone();
         tokio::spawn(async move {
             let response = work.await;
-            // The loop has ended: nobody needs it.
+            // Fails only if the loop has ended.
             let _ = inputs.send(response).await;
         });
     }

@@ -1,12 +1,14 @@
-//! Several nodes and one document, in virtual time, from a seed: requests are lost, late, and answered to
-//! nobody; nodes are killed, come back, and stand still with their clocks. What must hold:
+//! Deterministic simulation of several nodes competing for one lease.
 //!
-//! - A place that is written has nothing before it that was neither emitted nor said to be missed.
-//! - The written place never falls.
-//! - Where no clock stands still, two nodes never emit at the same time.
-//! - At the end, after some quiet, everything was emitted, or said to be missed.
+//! Requests and responses are lost or delayed, and nodes crash, restart and pause together with
+//! their clocks. The invariants are:
 //!
-//! Each condition of the writes is left out once, and must be missed.
+//! - Every change before the checkpoint was emitted or reported as missed.
+//! - The checkpoint never moves backwards.
+//! - Unless clocks pause, two nodes never emit at the same time.
+//! - After faults stop, every change is eventually emitted or reported as missed.
+//!
+//! A second test disables each write condition in turn and expects a violation.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -14,15 +16,14 @@ use super::reader::{
     Action, Input, Lease, LeaseRenewal, LeaseTiming, LeaseVersion, Millis, Reader, WriteOutcome,
 };
 
-/// Faults end here, and the world some time later.
+/// Time at which fault injection stops. The simulation continues until `SIMULATION_END_MS`.
 const FAULTS_END_MS: Millis = 60_000;
 const SIMULATION_END_MS: Millis = 95_000;
 const NODE_COUNT: usize = 3;
 
-/// How long a node waits for an answer.
 const REQUEST_TIMEOUT_MS: Millis = 2000;
 
-/// A condition of a write.
+/// A condition on lease writes that a test can disable.
 #[derive(Clone, Copy, PartialEq)]
 enum WriteCondition {
     Version,
@@ -31,13 +32,13 @@ enum WriteCondition {
 }
 
 enum Event {
-    /// Something reaches a node, if that is still the start it was meant for.
+    /// An input reaches a node, unless the node has restarted since.
     Deliver(usize, u64, Input<u64>),
-    /// A write or look reaches the document; the answer is told if somebody still waits.
+    /// A request reaches the lease document. The flag says whether the response is delivered.
     LeaseRequest(usize, u64, Action<u64>, bool),
-    /// A node reads on.
+    /// A node reads its next change.
     Read(usize, u64, u64),
-    /// A change was emitted and is accepted.
+    /// An emitted change is accepted.
     Accept(usize, u64, u64, u64),
     Fault,
     Change,
@@ -47,11 +48,11 @@ struct Node {
     incarnation: u64,
     alive: bool,
     reader: Reader<u64>,
-    /// How much its clock is behind.
+    /// Amount by which the node's clock lags behind simulated time.
     clock_lag_ms: Millis,
-    /// It stands still until then.
+    /// Time until which the node is paused.
     paused_until: Millis,
-    /// What it reads: the opening, and the last change that it read.
+    /// Generation of the open stream, and the last change read from it.
     open: Option<(u64, u64)>,
 }
 
@@ -64,7 +65,7 @@ struct World {
     nodes: Vec<Node>,
     lease: Lease<u64>,
     disabled_condition: Option<WriteCondition>,
-    /// Changes there are; those up to `trimmed` cannot be read any more.
+    /// Number of changes so far. Those up to `trimmed` have dropped out of the oplog.
     head: u64,
     trimmed: u64,
     emitted: std::collections::BTreeSet<u64>,
@@ -114,7 +115,7 @@ impl World {
         world
     }
 
-    /// A number below `bound`.
+    /// Returns a pseudo-random number below `bound`.
     fn random_below(&mut self, bound: u64) -> u64 {
         self.rng ^= self.rng << 13;
         self.rng ^= self.rng >> 7;
@@ -238,7 +239,7 @@ impl World {
                     self.schedule(self.now + 5, Event::Read(n, incarnation, generation));
                 }
                 Action::Finish => {
-                    // What was read is accepted by then.
+                    // Pending accepts take 2 ms, so they arrive first.
                     if let Some((generation, _)) = self.nodes[n].open.take() {
                         let finished = Input::Finished { generation };
                         self.schedule(self.now + 3, Event::Deliver(n, incarnation, finished));
@@ -254,7 +255,7 @@ impl World {
         }
     }
 
-    /// What was asked reaches the document.
+    /// Applies a request to the lease document and returns the response.
     fn apply_request(&mut self, action: Action<u64>) -> Result<Input<u64>, String> {
         Ok(match action {
             Action::Claim { from, claim } => {
@@ -334,7 +335,7 @@ impl World {
         let change = last + 1;
         self.emitted.insert(change);
         self.nodes[n].open = Some((generation, change));
-        // In order, as each takes its time from when the one before was accepted.
+        // A constant delay keeps the accepts in order.
         self.schedule(
             self.now + 2,
             Event::Accept(n, incarnation, generation, change),
@@ -369,7 +370,7 @@ impl World {
         self.schedule(self.now + delay, Event::Fault);
     }
 
-    /// A node that is dead, or has left, starts again.
+    /// Restarts node `n` if it has crashed or stopped.
     fn revive(&mut self, n: usize) {
         if self.nodes[n].alive && !self.nodes[n].reader.is_stopped() {
             return;

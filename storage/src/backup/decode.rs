@@ -1,4 +1,4 @@
-//! Reading a backup, with every check that can be made of it.
+//! Decodes and verifies a backup file.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -12,32 +12,32 @@ use super::format::{
 };
 use crate::{codec::RowReader, error::StoreError};
 
-/// Why a file is no backup that can be used. Nothing was changed.
+/// Error reading a backup file. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The system refused to read it.
+    /// Reading the file failed.
     #[error("it cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// It does not begin like one.
+    /// The file does not start with the backup header.
     #[error("it is not a backup of tidings")]
     NotABackup,
-    /// It is of a format that this program does not know.
+    /// The file has a format version that this program does not support.
     #[error("its format is {0:?}, which this program does not know: use the tidings that made it")]
     UnknownFormat(String),
-    /// It ends too early: it was not finished, or not all of it was copied.
+    /// The file ends early: the backup did not finish, or was copied only in part.
     #[error("it ends after {0} bytes, before its end: it was not finished, or not all was copied")]
     Truncated(u64),
-    /// Something in it is not what was written.
+    /// A block fails verification.
     #[error("it is damaged in the block that begins at byte {offset}: {detail}")]
     Corrupt {
-        /// Where the block begins.
+        /// Byte offset of the block.
         offset: u64,
-        /// What is wrong with it.
+        /// Description of the corruption.
         detail: String,
     },
 }
 
-/// A piece of a backup.
+/// A data block of a backup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Block {
     Rows { tree: String, rows: Vec<Row> },
@@ -50,11 +50,11 @@ pub(super) struct Decoder<R> {
     hasher: Sha256,
     info: BackupInfo,
     contents: BackupContents,
-    /// Where the block that is read begins.
+    /// Byte offset of the current block.
     block_offset: u64,
 }
 
-/// Reads all of a backup, and says what is in it.
+/// Verifies a whole backup file, and returns its header and a summary of its contents.
 pub fn check_backup(path: &Path) -> Result<(BackupInfo, BackupContents), BackupError> {
     let mut decoder = Decoder::new(BufReader::new(File::open(path)?))?;
     while decoder.next()?.is_some() {}
@@ -62,7 +62,7 @@ pub fn check_backup(path: &Path) -> Result<(BackupInfo, BackupContents), BackupE
 }
 
 impl<R: Read> Decoder<R> {
-    /// Reads up to what it says of itself.
+    /// Reads the magic line and the info block.
     pub(super) fn new(input: R) -> Result<Self, BackupError> {
         let info = BackupInfo {
             node: String::new(),
@@ -87,17 +87,16 @@ impl<R: Read> Decoder<R> {
         Ok(decoder)
     }
 
-    /// What it says of itself.
     pub(super) fn info(&self) -> &BackupInfo {
         &self.info
     }
 
-    /// What was read so far; at the end, all.
+    /// Returns a summary of the blocks read so far.
     pub(super) fn contents(&self) -> &BackupContents {
         &self.contents
     }
 
-    /// The next piece; none at the end, which was then checked, too.
+    /// Returns the next data block, or `None` after verifying the end block.
     pub(super) fn next(&mut self) -> Result<Option<Block>, BackupError> {
         let digest = self.hasher.clone().finalize();
         let (kind, body) = self.read_block()?;
@@ -151,7 +150,7 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    /// The next block, whose digest is right.
+    /// Reads the next block and verifies its checksum. Returns its kind and body.
     fn read_block(&mut self) -> Result<(u8, Vec<u8>), BackupError> {
         self.block_offset = self.contents.bytes;
         let mut head = [0; 5];
@@ -162,7 +161,7 @@ impl<R: Read> Decoder<R> {
             return Err(self.corrupt(format!("it would have {length} bytes")));
         }
         let mut body = Vec::new();
-        // Not made at once: a damaged length must not take memory that the file does not fill.
+        // Not preallocated: a corrupt length must not allocate more than the file holds.
         self.input
             .by_ref()
             .take(length as u64)

@@ -1,12 +1,15 @@
-//! The format of a backup file.
+//! The backup file format.
 //!
-//! A line that names the format, then blocks: a kind (1 byte), a length (4 bytes, big-endian), a body of
-//! that length, and the first 8 bytes of the SHA-256 of everything before them. So damage is found in
-//! the block that has it, and no block can be left out, moved or taken from another backup. The first
-//! block says what the backup is of; the last one how much it has, with the whole digest; nothing
-//! follows it.
+//! A magic line is followed by blocks. Each has a kind (1 byte), a length (4 bytes, big-endian), a
+//! body of that length, and the first 8 bytes of the SHA-256 of everything before them. Corruption
+//! is thus detected in the affected block, and no block can be omitted, moved or taken from another
+//! backup.
 //!
-//! Of several rows with the same tree and key the last one counts; one without a value is removed.
+//! The first block describes the backup. The last one holds the row and file counts and the full
+//! digest, and nothing follows it.
+//!
+//! Of several rows with the same table and key the last one wins; a row without a value is a
+//! deletion.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +17,19 @@ use sha2::{Digest, Sha256};
 
 use crate::codec::RowWriter;
 
-/// Begins every backup; the number is the format's.
+/// First line of every backup, with the format version.
 pub(super) const MAGIC: &[u8] = b"tidings-backup 1\n";
 
-/// What [`MAGIC`] of any format begins with.
+/// Prefix of [`MAGIC`] that all format versions share.
 pub(super) const MAGIC_PREFIX: &[u8] = b"tidings-backup ";
 
-/// The longest body: the longest row that a store takes fits, and with it the piece that it came in.
+/// Maximum size of a block's body: enough for the largest row together with the rest of its chunk.
 pub(super) const MAX_BLOCK_BYTES: usize = 64 << 20;
 
-/// Bytes of a digest behind each block.
+/// Number of digest bytes that follow each block.
 pub(super) const CHECKSUM_LEN: usize = 8;
 
-/// Stands for the length of a value that is removed.
+/// Value length that marks a deleted row.
 pub(super) const TOMBSTONE_LEN: u32 = u32::MAX;
 
 pub(super) const INFO_BLOCK: u8 = b'A';
@@ -34,41 +37,41 @@ pub(super) const ROWS_BLOCK: u8 = b'R';
 pub(super) const FILE_BLOCK: u8 = b'F';
 pub(super) const END_BLOCK: u8 = b'E';
 
-/// A key and its value; without one it is removed.
+/// A key and its value, or `None` for a deletion.
 pub(super) type Row = (Vec<u8>, Option<Vec<u8>>);
 
-/// What a backup is of.
+/// Header of a backup: its origin and time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupInfo {
-    /// The name of the node.
+    /// Name of the node that was backed up.
     pub node: String,
-    /// The version of the program that made it.
+    /// Version of the program that made the backup.
     pub program_version: String,
-    /// When it was begun, unix milliseconds.
+    /// Start time of the backup, in Unix milliseconds.
     pub started_at_ms: u64,
-    /// Whether the node ran.
+    /// Whether the node was running during the backup.
     pub was_running: bool,
 }
 
-/// How much a backup has.
+/// Summary of the contents of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupContents {
-    /// Rows by tree, removed ones included.
+    /// Number of rows per table, including deletions.
     pub rows: BTreeMap<String, u64>,
-    /// Files by name, with their lengths.
+    /// Size of each file, by name.
     pub files: BTreeMap<String, u64>,
-    /// Bytes in all.
+    /// Total size of the backup in bytes.
     pub bytes: u64,
 }
 
-/// Writes a backup: each call answers the next bytes of it.
+/// Incremental backup encoder: each call returns the next bytes of the file.
 pub(super) struct Encoder {
     hasher: Sha256,
     contents: BackupContents,
 }
 
 impl Encoder {
-    /// Begins one.
+    /// Creates an encoder. Returns it with the magic line and the info block.
     pub(super) fn begin(info: &BackupInfo) -> (Self, Vec<u8>) {
         let mut encoder = Self {
             hasher: Sha256::new(),
@@ -85,7 +88,7 @@ impl Encoder {
         (encoder, [MAGIC, &block].concat())
     }
 
-    /// Rows of one tree.
+    /// Encodes a block of rows of one table.
     pub(super) fn rows(&mut self, tree: &str, rows: &[Row]) -> Vec<u8> {
         *self.contents.rows.entry(tree.to_owned()).or_default() += rows.len() as u64;
         let mut body = RowWriter::new().string(tree).finish();
@@ -99,7 +102,7 @@ impl Encoder {
         self.block(ROWS_BLOCK, &body)
     }
 
-    /// A file that lies beside the trees.
+    /// Encodes a block with one side file.
     pub(super) fn file(&mut self, name: &str, content: &[u8]) -> Vec<u8> {
         self.contents
             .files
@@ -108,7 +111,7 @@ impl Encoder {
         self.block(FILE_BLOCK, &body)
     }
 
-    /// Ends it.
+    /// Encodes the end block.
     pub(super) fn end(mut self) -> Vec<u8> {
         let digest = self.hasher.clone().finalize();
         let rows = self.contents.rows.values().sum();

@@ -1,4 +1,4 @@
-//! Taking a backup of a store that runs.
+//! Online backup of a running store.
 
 use std::sync::Arc;
 
@@ -8,23 +8,23 @@ use crate::error::StoreError;
 use crate::store::Store;
 use crate::store::thread::CallKind;
 
-/// The names of the files that lie beside the trees.
+/// Names of the store's side files within a backup.
 pub(super) const SLOTS_FILE: &str = "store/slots";
 pub(super) const ROSTER_FILE: &str = "store/roster";
 
-/// A backup that is being taken; dropping it ends it.
+/// A backup in progress. Dropping it cancels the backup.
 pub struct Backup {
     store: Store,
     info: BackupInfo,
-    /// Files that are no part of the store, by name.
+    /// Files to include that do not belong to the store, by name.
     extra_files: Vec<(String, Vec<u8>)>,
-    /// While it is there, rows that are written are noted.
+    /// Written rows are tracked for as long as this is alive.
     tracking_guard: Arc<()>,
     encoder: Option<Encoder>,
     stage: Stage,
 }
 
-/// What comes next.
+/// The next step of a backup.
 enum Stage {
     Begin,
     Rows(Cursor),
@@ -33,8 +33,8 @@ enum Stage {
 }
 
 impl Store {
-    /// Takes a backup of the store as it will be when the last piece is read, with files that lie
-    /// beside it. Each piece of it is a call like any other, and others are done in between.
+    /// Starts a backup of the store and `extra_files`, consistent as of its last chunk. Each chunk
+    /// is read in an ordinary call, so other calls proceed in between.
     pub fn backup(&self, info: BackupInfo, extra_files: Vec<(String, Vec<u8>)>) -> Backup {
         Backup {
             store: self.clone(),
@@ -48,7 +48,8 @@ impl Store {
 }
 
 impl Backup {
-    /// The next bytes; none at the end. After an error what was answered is no backup, and shows it.
+    /// Returns the next bytes of the backup, or `None` at the end. After an error the output so far
+    /// is incomplete and fails verification.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, StoreError> {
         loop {
             let bytes = match std::mem::replace(&mut self.stage, Stage::Done) {

@@ -1,11 +1,13 @@
-//! Restoring: a new store from a backup.
+//! Creates a new store from a backup.
 //!
-//! What is restored is older than what the node had promised since: to sequence numbers that it gave,
-//! to epochs that it sealed for, to clients that it told. Nothing can tell how much older. So the
-//! history and what the node knew of the cluster's slots are left where they are, in the backup, and
-//! the caller gives the node another id: to the other nodes it is a new one, as after the loss of a
-//! disk, which is what every rule was checked for. Users, keys, sessions and the rest are taken up, but
-//! for what was read of an application's sessions: it is read again.
+//! A backup is older, by an unknown amount, than the node's later promises: sequence numbers that
+//! it assigned, epochs that it sealed, events that it delivered. The room history and the node's
+//! knowledge of the cluster's slots are therefore not restored, and the caller gives the node a new
+//! id. To its peers it is a new node, as after a disk loss, which is the case that the recovery
+//! rules were verified for.
+//!
+//! Users, keys, sessions and the remaining tables are restored, except for cached MongoDB sessions,
+//! which are read again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,66 +33,66 @@ use crate::{
     store::replication::SYNCHRONIZED_KEY,
 };
 
-/// Tables that stores of format 1 had besides. What was in them follows from the others.
+/// Tables that only stores of format 1 had. Their contents can be derived from the other tables.
 const OBSOLETE_TABLES: [&str; 2] = ["expiry", "sessions_by_user"];
 
-/// How much room a restored store may take, as a multiple of its backup, while it is written.
+/// Peak disk usage of a restore, as a multiple of the backup's size.
 const SPACE_AMPLIFICATION: u64 = 4;
 
-/// Bytes that must stay free beyond that.
+/// Bytes that must stay free in addition.
 const RESERVE_BYTES: u64 = 64 << 20;
 
-/// What to take up from a backup.
+/// Selects the data to restore.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoreOptions<'a> {
-    /// Whether sessions are: some may have ended since.
+    /// Whether to restore sessions. Some may have been revoked since the backup.
     pub include_sessions: bool,
-    /// Single values (`Store::meta`) that are left out.
+    /// Keys of metadata values (`Store::meta`) to skip.
     pub skip_meta_keys: &'a [&'a str],
 }
 
-/// What was restored.
+/// Result of a successful restore.
 #[derive(Debug)]
 pub struct RestoreReport {
-    /// What the backup said of itself.
+    /// The backup's header.
     pub info: BackupInfo,
-    /// What it had.
+    /// Summary of the backup's contents.
     pub contents: BackupContents,
-    /// The single values that were left out, by name.
+    /// The skipped metadata values, by key.
     pub skipped_meta: BTreeMap<String, Vec<u8>>,
-    /// Files that are no part of the store, by name.
+    /// Files in the backup that do not belong to the store, by name.
     pub extra_files: Vec<(String, Vec<u8>)>,
 }
 
-/// Why nothing was restored. What was written is removed again, as far as that goes.
+/// Error restoring a backup. Partial output is removed where possible.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The backup cannot be used.
+    /// The backup file is unreadable or invalid.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// It holds something that this program has no place for.
+    /// The backup contains a table, file or format that this program does not know.
     #[error("it holds {0}, which this program does not know: use the tidings that made it")]
     UnknownContent(String),
-    /// It was changed while it was read.
+    /// The backup file changed during the restore.
     #[error("it was changed while it was read")]
     ChangedWhileReading,
-    /// There is something where the store is to be.
+    /// The target path already exists.
     #[error("{0} exists already: a backup is restored only where nothing is")]
     Exists(PathBuf),
-    /// There is not enough room.
+    /// There is not enough free disk space.
     #[error("it may need {needed} bytes where {free} are free: make room, nothing was changed")]
     DiskFull {
-        /// Bytes that it may need.
+        /// Bytes that the restore may need.
         needed: u64,
         /// Bytes that are free.
         free: u64,
     },
-    /// The system refused.
+    /// Writing a file failed.
     #[error("cannot write {path}: {source}")]
     Io {
-        /// Where.
+        /// The path being written.
         path: PathBuf,
-        /// What it said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// sled failed.
@@ -98,8 +100,9 @@ pub enum RestoreError {
     Store(#[from] StoreError),
 }
 
-/// Makes the store in `store` from the backup in `path`. All of the backup is read and checked
-/// before anything is written; the store is there at the end, whole, or not at all. Blocks.
+/// Creates a store in the directory `store` from the backup at `path`. Blocking.
+///
+/// The whole backup is verified before anything is written, and the store appears atomically.
 pub fn restore(
     path: &Path,
     store: &Path,
@@ -117,7 +120,7 @@ pub fn restore(
     check_free_space(&checked.1, dir)?;
     create_staging_dir(&unfinished.root)?;
     let restored = write(path, &unfinished, options).and_then(|restored| {
-        // Between the two readings somebody may have put another file there.
+        // The file may have been replaced between the two passes.
         match (&restored.info, &restored.contents) == (&checked.0, &checked.1) {
             true => Ok(restored),
             false => Err(RestoreError::ChangedWhileReading),
@@ -131,13 +134,13 @@ pub fn restore(
         Ok(restored)
     });
     if restored.is_err() {
-        // The error that counts is the first one; what is left says what it is by its name.
+        // Report the original error. Any leftover is recognizable by its name.
         let _ = fs::remove_dir_all(&unfinished.root);
     }
     restored
 }
 
-/// Reads everything, and looks whether there is a place for it.
+/// Verifies the whole backup, and checks that this program knows all its tables and files.
 fn validate(path: &Path) -> Result<(BackupInfo, BackupContents), RestoreError> {
     let mut decoder = open(path)?;
     let is_table =
@@ -171,7 +174,8 @@ fn validate(path: &Path) -> Result<(BackupInfo, BackupContents), RestoreError> {
     Ok((decoder.info().clone(), decoder.contents().clone()))
 }
 
-/// Files of the store, and those whose place the caller knows.
+/// Returns whether `name` is a side file of the store, or a safe relative path for the caller to
+/// place.
 fn is_known_file(name: &str) -> bool {
     let is_plain = |name: &str| {
         let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -196,7 +200,7 @@ fn check_free_space(contents: &BackupContents, dir: &Path) -> Result<(), Restore
     Ok(())
 }
 
-/// Not over the remains of another one: it may still be under way.
+/// Creates the staging directory. Fails if it exists, as another restore may still be running.
 fn create_staging_dir(unfinished: &Path) -> Result<(), RestoreError> {
     let created = fs::DirBuilder::new().mode(0o700).create(unfinished);
     created.map_err(|source| match source.kind() {
@@ -247,7 +251,7 @@ fn write(
     })
 }
 
-/// Remembers a single value that is left out.
+/// Records a metadata value that is not restored.
 fn record_skipped(
     skipped_meta: &mut BTreeMap<String, Vec<u8>>,
     key: &[u8],
@@ -261,8 +265,8 @@ fn record_skipped(
     Ok(())
 }
 
-/// The history stays in the backup, and so does what can be read again from where it is kept, or what a
-/// store makes anew.
+/// Returns whether a table is restored. The history, cached MongoDB sessions, connection records
+/// and the format row are not.
 fn should_restore(table: TableName, options: RestoreOptions<'_>) -> bool {
     match table {
         TableName::Persisted(TableKind::Session) => options.include_sessions,
@@ -273,7 +277,8 @@ fn should_restore(table: TableName, options: RestoreOptions<'_>) -> bool {
     }
 }
 
-/// What is there is all on the disk, and nothing of it is in doubt: it has no history.
+/// Syncs the new store and marks it as cleanly closed. It has no history, so nothing can be
+/// missing.
 fn finish(files: &StorePaths) -> io::Result<()> {
     sync_sled(files)?;
     RunState::write(files, true)

@@ -1,4 +1,4 @@
-//! Reading the store for a backup, a little in each call of the storage thread.
+//! Reads the store for a backup, one small batch per call on the storage thread.
 
 use super::format::Row;
 use crate::{
@@ -7,31 +7,32 @@ use crate::{
     files::{self, StorePaths},
 };
 
-/// Rows and bytes that one call reads: what calls behind it wait for is a few milliseconds.
+/// Row limit of one call, which with the byte limit delays other calls by a few milliseconds at
+/// most.
 const MAX_ROWS_PER_CALL: usize = 1024;
 const MAX_BYTES_PER_CALL: usize = 256 << 10;
 
-/// Where reading goes on.
+/// Position at which the scan continues.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cursor {
     table: usize,
     after: Option<Vec<u8>>,
 }
 
-/// Rows of one table.
+/// A batch of rows of one table.
 pub(super) struct RowChunk {
     pub(super) table: TableName,
     pub(super) rows: Vec<Row>,
 }
 
-/// What ends a backup.
+/// Rows that changed during the backup, and the side files if this batch is the last.
 pub(super) struct ChangedChunks {
     pub(super) chunks: Vec<RowChunk>,
-    /// Without the files if more was written than one call reads: then there is another one.
+    /// `None` if more rows changed than one call reads, in which case another batch follows.
     pub(super) files: Option<Vec<(&'static str, Vec<u8>)>>,
 }
 
-/// Reads the next rows; says where to go on, if that is not the end.
+/// Reads the next batch of rows. Returns it with the cursor to continue from, or `None` at the end.
 pub(super) fn rows(
     trees: &Trees,
     cursor: Cursor,
@@ -58,8 +59,8 @@ pub(super) fn rows(
     Ok((Some(RowChunk { table, rows }), Some(next)))
 }
 
-/// Reads rows that were written since. If these are all, reads what lies beside the trees as well:
-/// this is the moment that the backup is of.
+/// Reads rows that changed since the backup began. If none remain, also reads the side files: this
+/// is the backup's point in time.
 pub(super) fn read_changes(trees: &Trees, files: &StorePaths) -> Result<ChangedChunks, StoreError> {
     let changed = trees.changed_rows.take(MAX_ROWS_PER_CALL);
     let (keys, is_last) = changed.ok_or_else(|| {
@@ -76,7 +77,7 @@ pub(super) fn read_changes(trees: &Trees, files: &StorePaths) -> Result<ChangedC
     Ok(ChangedChunks { chunks, files })
 }
 
-/// The rows at these places as they are now, table by table.
+/// Reads the current values of `keys`, grouped by table.
 fn reread_rows(trees: &Trees, keys: Vec<RowKey>) -> Result<Vec<RowChunk>, StoreError> {
     let mut chunks: Vec<RowChunk> = Vec::new();
     for (table, key) in keys {
@@ -92,7 +93,7 @@ fn reread_rows(trees: &Trees, keys: Vec<RowKey>) -> Result<Vec<RowChunk>, StoreE
     Ok(chunks)
 }
 
-/// What of a damaged file there is nobody can tell: then it is left out.
+/// Reads the slot table and the roster. A corrupt file is omitted.
 fn read_side_files(files: &StorePaths) -> Result<Vec<(&'static str, Vec<u8>)>, StoreError> {
     let mut found = Vec::new();
     for (name, content) in [

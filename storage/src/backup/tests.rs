@@ -1,4 +1,4 @@
-//! Tests of the format, and of writes while a backup is taken.
+//! Tests of the backup format, and of writes during a backup.
 
 use std::io::Cursor;
 
@@ -62,7 +62,7 @@ proptest! {
             while let Ok(Some(_)) = decoder.next() {}
             Some(())
         });
-        // What has the right digest.
+        // Arbitrary row data inside a block with a valid checksum.
         let rows = [&[1, 0, 0, 0, 0], &rows[..]].concat();
         assert_memory_bound(40, &rows, || super::decode::parse_rows(&rows).is_ok());
     }
@@ -127,7 +127,7 @@ fn session(number: u32) -> Session {
     Session::for_test(format!("{number:08}"), "alice")
 }
 
-/// The sessions that a backup ends with, by the last row of each.
+/// Returns the ids of the sessions in a backup, applying the last row for each.
 fn sessions(bytes: &[u8]) -> Vec<String> {
     let mut found = std::collections::BTreeMap::new();
     for block in read(bytes).unwrap() {
@@ -154,7 +154,7 @@ async fn backup_includes_concurrent_writes() {
     let mut step = 0;
     while let Some(chunk) = backup.next().await.unwrap() {
         bytes.extend(chunk);
-        // Behind what was read already, and before it; made and ended.
+        // Delete and create sessions both before and after the scan position.
         store.delete_session(&session(step).id).await.unwrap();
         store
             .delete_session(&session(2999 - step).id)
@@ -164,7 +164,7 @@ async fn backup_includes_concurrent_writes() {
         step += 1;
     }
     assert!(step > 4, "it came in one piece");
-    // What was written after its last piece was read is not in it.
+    // Writes after the last chunk was read are not in the backup; undo them.
     let last = step - 1;
     store.merge_session(session(last)).await.unwrap();
     store.merge_session(session(2999 - last)).await.unwrap();

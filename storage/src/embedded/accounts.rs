@@ -1,13 +1,13 @@
-//! Versions and tombstones of the replicated rows that never expire: users, admins, API keys and cookie
-//! secrets.
+//! Versions and tombstones of the replicated rows that never expire: users, admins, API keys and
+//! cookie secrets.
 //!
-//! The table `versions` says when each row was last changed. A version without a row is a tombstone, and is
-//! kept for ever. A row without a version was written by a release that did not replicate it, and counts as
-//! changed when it was created. Of two states of a row the later one wins; at the same time a tombstone wins,
-//! and then the greater bytes.
+//! The table `versions` holds each row's last modification time. A version without a row is a
+//! tombstone, and is kept forever. A row without a version was written by a release that did not
+//! replicate it; its creation time serves as its version. Conflicts are resolved by last writer
+//! wins; on a tie a tombstone wins, and then the greater bytes.
 //!
-//! A row is written before its version. A crash in between leaves a valid state with the earlier version,
-//! and the change had not been acknowledged.
+//! A row is written before its version. A crash in between leaves a valid state with the earlier
+//! version, and the change had not been acknowledged.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,8 @@ pub enum AccountTable {
     Secrets,
 }
 
-/// The state of one such row, as nodes exchange it. It has no `Debug`, as the row may be a secret.
+/// The state of one account row, as nodes exchange it. It has no `Debug`, as the row may be a
+/// secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
     table: AccountTable,
@@ -45,15 +46,15 @@ pub struct AccountRecord {
     row: Option<Vec<u8>>,
 }
 
-/// A row that a peer's record has changed.
+/// A row that was changed by merging a peer's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountChange {
     /// The row's table.
     pub table: AccountTable,
     /// The row's key.
     pub key: String,
-    /// When the row that was here was replaced or deleted, unix milliseconds. `None` if there was no row, or if it
-    /// lost against one from before rows were replicated.
+    /// Time at which the local row was replaced or deleted, in Unix milliseconds. `None` if there
+    /// was no local row, or if the winner predates replication.
     pub superseded_ms: Option<u64>,
 }
 
@@ -71,12 +72,12 @@ impl AccountTable {
 }
 
 impl AccountRecord {
-    /// Whether the record deletes its row.
+    /// Returns whether the record deletes its row.
     pub(super) fn is_tombstone(&self) -> bool {
         self.row.is_none()
     }
 
-    /// Checks that the record fits into a row, and that the row can be read.
+    /// Checks that the record is within the size limits and that its row decodes.
     pub(super) fn check(&self) -> Result<(), StoreError> {
         check_key("name", self.key.as_bytes())?;
         check_value("row", self.row.as_deref().unwrap_or_default())?;
@@ -109,7 +110,8 @@ impl AccountRecord {
         )
     }
 
-    /// Whether both are rows that were not derived from one another.
+    /// Returns whether the two rows were written independently, rather than one derived from the
+    /// other.
     fn conflicts_with(&self, other: &Self) -> bool {
         let are_different = self.row.is_some() && other.row.is_some() && self.row != other.row;
         are_different
@@ -140,7 +142,8 @@ pub(super) fn tombstone(trees: &Trees, version_key: &[u8]) -> Option<AccountReco
     record(trees, table, &decode_string("", key).ok()?).filter(AccountRecord::is_tombstone)
 }
 
-/// Changes a row by `write`, and gives it a version after the one that it had, whatever the clock says.
+/// Runs `write`, and gives the row a version later than its previous one, even if the clock is
+/// behind.
 pub(crate) fn write_versioned(
     trees: &mut Trees,
     table: AccountTable,
@@ -153,7 +156,7 @@ pub(crate) fn write_versioned(
     put_version(trees, table, key, Some(now_ms.max(next_ms.unwrap_or(0))));
 }
 
-/// Stores a peer's record if it wins against the state here.
+/// Stores a peer's record if it wins against the local state.
 pub(super) fn merge(trees: &mut Trees, theirs: AccountRecord) -> Option<AccountChange> {
     let ours = record(trees, theirs.table, &theirs.key);
     let wins = |ours: &AccountRecord| theirs.precedence() > ours.precedence();

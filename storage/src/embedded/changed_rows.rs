@@ -1,4 +1,4 @@
-//! Rows that were written since a backup began. Held by the storage thread, which alone writes.
+//! Tracks the rows written since a backup began. Owned by the storage thread, the only writer.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -6,26 +6,26 @@ use std::sync::{Arc, Weak};
 
 use crate::embedded::tables::TableName;
 
-/// Rows that may be noted at once. They are taken far faster than rows are written; beyond it
-/// something is wrong with whoever takes the backup, and it fails.
+/// Maximum number of tracked rows. A backup normally drains them far faster than they are written;
+/// beyond this limit it fails.
 const MAX_TRACKED_ROWS: usize = 1 << 20;
 
 /// A table and a key in it.
 pub(crate) type RowKey = (TableName, Vec<u8>);
 
-/// The rows, while there is a backup.
+/// The set of changed rows, while a backup is in progress.
 #[derive(Default)]
 pub(crate) struct ChangedRows(RefCell<Option<Tracker>>);
 
 struct Tracker {
     keys: BTreeSet<RowKey>,
-    /// Gone with whoever takes the backup.
+    /// Dangles once the backup is dropped.
     guard: Weak<()>,
     has_overflowed: bool,
 }
 
 impl ChangedRows {
-    /// Begins to note, unless somebody else has a backup taken.
+    /// Starts tracking. Returns `false` if another backup is in progress.
     pub(crate) fn begin(&self, guard: &Arc<()>) -> bool {
         let mut tracker = self.0.borrow_mut();
         if tracker.as_ref().is_some_and(Tracker::is_active) {
@@ -39,7 +39,7 @@ impl ChangedRows {
         true
     }
 
-    /// Whether rows must be noted now.
+    /// Returns whether a backup is in progress, and discards the state of a dropped one.
     pub(crate) fn is_tracking(&self) -> bool {
         let mut tracker = self.0.borrow_mut();
         if tracker.as_ref().is_some_and(|tracker| !tracker.is_active()) {
@@ -48,7 +48,7 @@ impl ChangedRows {
         tracker.is_some()
     }
 
-    /// A row is being written.
+    /// Records a write to a row, if a backup is in progress.
     pub(crate) fn record(&self, table: TableName, key: &[u8]) {
         if !self.is_tracking() {
             return;
@@ -62,8 +62,8 @@ impl ChangedRows {
         }
     }
 
-    /// Takes some rows that were written, and says whether these are all. Nothing if not all rows
-    /// could be noted.
+    /// Takes up to `limit` changed rows, and returns whether they were the last. Returns `None` if
+    /// the tracker overflowed.
     pub(crate) fn take(&self, limit: usize) -> Option<(Vec<RowKey>, bool)> {
         let mut tracker = self.0.borrow_mut();
         let tracker = tracker.as_mut().filter(|tracker| !tracker.has_overflowed)?;
@@ -76,7 +76,7 @@ impl ChangedRows {
         Some((taken, tracker.keys.is_empty()))
     }
 
-    /// The backup has all.
+    /// Stops tracking.
     pub(crate) fn end(&self) {
         *self.0.borrow_mut() = None;
     }

@@ -1,9 +1,9 @@
 //! PURE: digests of the replicated tables, by which two nodes find the rows in which they differ.
 //!
-//! Rows are grouped by when they expire: into *windows* of about a minute, and those into *groups* of 256
-//! windows. A digest is the XOR of its rows' hashes, so each write updates it in place. Grouping by expiry
-//! lets nodes skip what one has swept and the other has not, keeps the writes of an outage in few windows,
-//! and makes a window a range of an index that the table already has.
+//! Rows are grouped by when they expire: into *windows* of about a minute, and those into *groups*
+//! of 256 windows. A digest is the XOR of its rows' hashes, so each write updates it in place.
+//! Grouping by expiry lets nodes skip what one has swept and the other has not, keeps the writes of
+//! an outage in few windows, and makes a window a range of an index that the table already has.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -21,7 +21,8 @@ const GROUP_BITS: u32 = 8;
 /// The window of all rows that never expire.
 const NEVER_EXPIRES_WINDOW: u64 = window_of(u64::MAX);
 
-/// Position of the time at which this node learned of a revocation, in the row's body. It differs between nodes.
+/// Position of the local receive time in a revocation's body. It differs between nodes, so it is
+/// not hashed.
 const LOCAL_TIME_BYTES: std::ops::Range<usize> = 9..17;
 
 /// A set of rows that nodes compare as one.
@@ -57,17 +58,17 @@ struct DigestTree {
 }
 
 impl ReplicatedTable {
-    /// All tables, in the order in which they are synchronized: what withdraws access comes first.
+    /// All tables, in synchronization order: those that withdraw access come first.
     pub const ALL: [Self; 3] = [Self::Accounts, Self::Revocations, Self::Sessions];
 }
 
 impl Digests {
-    /// Accounts for a row that was stored.
+    /// Adds a stored row to the digests.
     pub(crate) fn add(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
         self.update(kind, key, value, 1);
     }
 
-    /// Accounts for a row that was removed or replaced.
+    /// Removes a deleted or replaced row from the digests.
     pub(crate) fn remove(&mut self, kind: TableKind, key: &[u8], value: &[u8]) {
         self.update(kind, key, value, -1);
     }

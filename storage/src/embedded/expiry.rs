@@ -1,4 +1,4 @@
-//! Rows that expire: an envelope around the value says when a row may be removed.
+//! Expiring rows: an envelope around the value holds the time at which the row may be removed.
 
 use super::{kinds::TableKind, trees::Trees};
 use crate::{
@@ -6,7 +6,6 @@ use crate::{
     error::StoreError,
 };
 
-/// The kinds of rows that end.
 const EXPIRING_KINDS: [TableKind; 5] = [
     TableKind::Session,
     TableKind::Counter,
@@ -15,7 +14,7 @@ const EXPIRING_KINDS: [TableKind; 5] = [
     TableKind::Connection,
 ];
 
-/// What one sweep did.
+/// Numbers of expired rows removed by one sweep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SweepStats {
     /// Sessions removed.
@@ -24,11 +23,11 @@ pub struct SweepStats {
     pub counters: usize,
     /// Revocations removed.
     pub revocations: usize,
-    /// Sessions of MongoDB's removed.
+    /// Cached MongoDB sessions removed.
     pub mongo_sessions: usize,
-    /// Stays removed.
+    /// Connection records removed.
     pub connections: usize,
-    /// The limit was reached: sweep again.
+    /// Whether the limit was reached, so that another sweep is needed.
     pub has_more: bool,
 }
 
@@ -40,7 +39,7 @@ impl SweepStats {
             TableKind::Revocation => self.revocations += 1,
             TableKind::MongoSession => self.mongo_sessions += 1,
             TableKind::Connection => self.connections += 1,
-            // They do not end.
+            // These never expire.
             TableKind::User
             | TableKind::Admin
             | TableKind::ApiKey
@@ -51,9 +50,9 @@ impl SweepStats {
     }
 }
 
-/// A stored row of a kind that ends.
+/// A stored row of an expiring table.
 pub(crate) struct Envelope<'a> {
-    /// When the row may be removed.
+    /// Time at which the row may be removed, in Unix milliseconds.
     pub(crate) due_ms: u64,
     /// The row's own value, with a version byte of its own.
     pub(crate) body: &'a [u8],
@@ -63,25 +62,25 @@ impl<'a> Envelope<'a> {
     pub(crate) fn decode(table: &'static str, bytes: &'a [u8]) -> Result<Self, StoreError> {
         let mut reader = RowReader::new(table, bytes)?;
         let due_ms = reader.u64()?;
-        // Where format 1 had this row in an index. Backups of that format hold such rows.
+        // Format 1 stored the row's index position here. Backups of that format contain such rows.
         reader.u64()?;
         let body = reader.rest();
         Ok(Self { due_ms, body })
     }
 }
 
-/// When a row may be removed.
+/// Returns the expiry time of a stored row.
 pub(crate) fn expiry_of(row: &[u8]) -> Option<u64> {
     Envelope::decode("", row).ok().map(|row| row.due_ms)
 }
 
-/// Stores a row, in the place of one with the same key.
+/// Inserts or replaces a row that expires at `due_ms`.
 pub(crate) fn put(trees: &mut Trees, kind: TableKind, key: &[u8], due_ms: u64, body: &[u8]) {
     let times = RowWriter::new().u64(due_ms).u64(due_ms);
     trees.put(kind, key, &times.rest(body));
 }
 
-/// Removes what ended at or before `now_ms`, no more than `limit` rows, of each kind the oldest first.
+/// Removes up to `limit` rows that expired at or before `now_ms`, the oldest of each table first.
 pub(crate) fn sweep(trees: &mut Trees, now_ms: u64, limit: usize) -> SweepStats {
     let mut stats = SweepStats::default();
     let mut remaining = limit;

@@ -11,21 +11,21 @@ use crate::{
     error::StoreError,
 };
 
-/// More scopes than this in one key are damage; it bounds what a broken row can make us read.
+/// Maximum scopes per key. It also bounds the allocation that a corrupt row can cause.
 const MAX_SCOPES: usize = 64;
 
 /// A key of the private HTTP API.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ApiKey {
-    /// Names the key in lists and in `key revoke`; not secret.
+    /// Public identifier, used in listings and in `key revoke`.
     pub id: String,
-    /// What its maker called it.
+    /// Display name chosen by the key's creator.
     pub name: String,
     /// The secret's argon2id hash in PHC form. `Debug` does not print it.
     pub hash: String,
-    /// What it may do.
+    /// The scopes that the key grants.
     pub scopes: Vec<String>,
-    /// When it was made, unix milliseconds.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: u64,
 }
 
@@ -42,7 +42,7 @@ impl fmt::Debug for ApiKey {
 }
 
 impl ApiKey {
-    /// Whether a row can hold the key.
+    /// Checks that the key is within the size limits of a row.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         if self.scopes.len() > MAX_SCOPES {
             let (what, len) = ("list of scopes", self.scopes.len());

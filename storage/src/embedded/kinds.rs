@@ -1,10 +1,12 @@
-//! The kinds of rows that are in memory, and in sled for the next start.
+//! The list of tables that live in memory and are persisted in sled.
 
 use super::{expiry, sessions, table::IndexKeys};
 use crate::error::StoreError;
 
-/// A kind of rows; the number is that of its table on the disk. What changes in one call is written in this
-/// order: what ended a session before the session goes.
+/// A persisted table. The discriminant is its id on disk.
+///
+/// The changes of one call are written in this order, so a revocation is persisted before its
+/// session is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TableKind {
     Revocation = 1,
@@ -35,12 +37,12 @@ impl TableKind {
         Self::Version,
     ];
 
-    /// The kind with this number.
+    /// Returns the table with this on-disk id.
     pub(crate) fn from_id(id: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == id)
     }
 
-    /// The name of its table.
+    /// Returns the table's name, as used in backups and error messages.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Revocation => "revocations",
@@ -57,7 +59,7 @@ impl TableKind {
         }
     }
 
-    /// What its table is to know of such rows.
+    /// Returns the functions that extract this table's secondary index keys.
     pub(crate) fn index_keys(self) -> IndexKeys {
         IndexKeys {
             expiry: match self {
@@ -77,8 +79,8 @@ impl TableKind {
     }
 }
 
-/// What rows of a kind are to callers.
+/// A type that is decoded from a stored row.
 pub(crate) trait Decode: Sized {
-    /// Takes a row apart.
+    /// Decodes a row of the table `kind`.
     fn decode(kind: TableKind, key: &[u8], row: &[u8]) -> Result<Self, StoreError>;
 }

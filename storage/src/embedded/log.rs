@@ -1,4 +1,4 @@
-//! The entries of recoverable rooms, by slot and sequence number, and what goes with them.
+//! The history log: entries of recoverable rooms by slot and sequence number, plus the log's state.
 
 use super::trees::Trees;
 use crate::{
@@ -13,21 +13,21 @@ use crate::{
 const ENTRIES_TABLE_NAME: &str = "log";
 const STATE_TABLE_NAME: &str = "log_state";
 
-/// Changes to the log that are kept all together or not at all.
+/// A set of changes to the log that is applied atomically.
 #[derive(Debug, Clone, Default)]
 pub struct LogBatch {
     /// Entries to store: slot, sequence number, bytes.
     pub put: Vec<(u8, u64, Vec<u8>)>,
-    /// Entries to remove: slot, sequence number. One that is in `put` too is removed.
+    /// Entries to remove: slot, sequence number. Removal wins over `put` in the same batch.
     pub delete: Vec<(u8, u64)>,
-    /// Keys to set, or with `None` to remove.
+    /// State keys to set, or to remove if the value is `None`.
     pub state: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-    /// Whether the answer waits until all this survives the death of the process.
+    /// Whether the call waits until the batch would survive a process crash.
     pub durable: bool,
 }
 
 impl LogBatch {
-    /// Whether rows can hold it.
+    /// Checks that all entries and keys are within the size limits.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         for (_, _, entry) in &self.put {
             check_value("log entry", entry)?;
@@ -40,12 +40,12 @@ impl LogBatch {
     }
 }
 
-/// Everything the log holds.
+/// The complete contents of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogDump {
-    /// Slot, sequence number, bytes; ordered by the first two.
+    /// Slot, sequence number and bytes of each entry, ordered by slot and sequence number.
     pub entries: Vec<(u8, u64, Vec<u8>)>,
-    /// Ordered by key.
+    /// State keys and values, ordered by key.
     pub state: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn commit(trees: &mut Trees, batch: &LogBatch) -> Result<(), StoreErr
     trees.write_history(&entries.chain(state).collect::<Vec<_>>())
 }
 
-/// Everything that there is, ordered.
+/// Reads the whole log, in order.
 pub(crate) fn load(trees: &mut Trees) -> Result<LogDump, StoreError> {
     let mut dump = LogDump::default();
     trees.read_history(|table, key, value| {

@@ -1,4 +1,4 @@
-//! Single values by name, and the store's own format number.
+//! Metadata values by key, and the store's format version.
 
 use sled::Db;
 
@@ -11,13 +11,14 @@ use crate::{
     error::StoreError,
 };
 
-/// The newest format of a store that this program reads, and the one it writes.
+/// The store format that this program writes, and the newest that it reads.
 pub(crate) const FORMAT_VERSION: u32 = 4;
 
-/// The oldest format that is opened in place: later ones have only added tables.
+/// Oldest format that is opened without a migration: later ones only added tables.
 pub(crate) const OLDEST_IN_PLACE_FORMAT: u64 = 3;
 
-/// sled's tree with the format alone: all formats have it, so that any program can tell.
+/// The sled tree that holds only the format version. Every format has it, so that any release can
+/// read it.
 const FORMAT_TREE: &str = "store";
 
 pub(crate) const FORMAT_KEY: &[u8] = b"format";
@@ -36,21 +37,21 @@ pub(crate) fn put(trees: &mut Trees, key: &str, value: &[u8]) {
     );
 }
 
-/// The format that the store was written in; `None` if nothing was ever written.
+/// Returns the store's format version, or `None` if the store is empty.
 pub(crate) fn read_format(db: &Db) -> Result<Option<u64>, StoreError> {
     let row = db.open_tree(FORMAT_TREE)?.get(FORMAT_KEY)?;
     row.map(|row| RowReader::new(FORMAT_TREE, &row)?.u64())
         .transpose()
 }
 
-/// Says of what format it is.
+/// Writes the current format version.
 pub(super) fn put_format(db: &Db) -> Result<(), StoreError> {
     db.open_tree(FORMAT_TREE)?
         .insert(FORMAT_KEY, current_format_row())?;
     Ok(())
 }
 
-/// The row that says that a store has today's format.
+/// Returns the encoded row for the current format version.
 pub(super) fn current_format_row() -> Vec<u8> {
     RowWriter::new().u64(u64::from(FORMAT_VERSION)).finish()
 }

@@ -1,4 +1,4 @@
-//! Sessions that an application keeps in MongoDB, as last read, by their documents' `_id`s.
+//! Local cache of the sessions that an application stores in MongoDB, keyed by document `_id`.
 
 use std::fmt;
 
@@ -13,24 +13,24 @@ use crate::{
     error::StoreError,
 };
 
-/// The longest that a session is known without being read again: as long as connect-mongo lets one
-/// live that says nothing of its end.
+/// Maximum time for which a session is cached without being read again. It equals connect-mongo's
+/// default lifetime for sessions without an expiry.
 const MAX_CACHE_AGE_MS: u64 = 14 * 24 * 60 * 60 * 1000;
 
-/// One login, as it was read.
+/// A MongoDB session as it was last read.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CachedMongoSession {
-    /// The `_id` of its document. A secret, as the session id is; `Debug` prints neither.
+    /// The `_id` of the session's document. A secret like the session id; `Debug` prints neither.
     pub document_id: String,
-    /// What the client presents.
+    /// The session id that the client presents.
     pub id: String,
-    /// Whose login it is.
+    /// The user that the session belongs to.
     pub user: String,
-    /// From when on it is no longer valid, unix milliseconds.
+    /// Expiry time, in Unix milliseconds.
     pub expires_ms: u64,
-    /// When it was read, unix milliseconds.
+    /// Time of the read, in Unix milliseconds.
     pub read_at_ms: u64,
-    /// Tells one content of the document from another.
+    /// Hash of the document's content, used to detect changes.
     pub content_hash: u64,
 }
 
@@ -64,7 +64,8 @@ pub(crate) fn put(trees: &mut Trees, session: &CachedMongoSession) {
     );
 }
 
-/// Nobody waits for it, but it is written at once: after a kill the session would count again.
+/// Removes a cached session. The removal is written immediately although no caller waits for it,
+/// because after a crash the session would be valid again.
 pub(crate) fn delete(trees: &mut Trees, document_id: &str) {
     trees.persisted.begin_call(true);
     trees.remove(TableKind::MongoSession, document_id.as_bytes());

@@ -1,5 +1,5 @@
-//! Opaque rows, whose bytes only the caller understands: rate-limit windows, which are to survive a
-//! restart; and who is connected, for an application that must be told of ends, also after a crash.
+//! Expiring rows whose bytes only the caller interprets: rate-limit counters, which must survive a
+//! restart, and connection records, from which hooks learn of disconnects after a crash.
 
 use super::{
     expiry::{self, Envelope},
@@ -11,19 +11,19 @@ use crate::{
     error::StoreError,
 };
 
-/// One counter to save: key, value, and when it may be forgotten (unix milliseconds).
+/// A counter to save: key, value, and expiry time in Unix milliseconds.
 pub type CounterRow = (Vec<u8>, Vec<u8>, u64);
 
 /// A key and its value.
 pub type KeyValue = (Vec<u8>, Vec<u8>);
 
-/// One stay: key, value, and until when it matters (unix milliseconds).
+/// Record of a connected client: key, value, and expiry time in Unix milliseconds.
 pub type ConnectionRecord = (Vec<u8>, Vec<u8>, u64);
 
-/// A key, and what it stands for from now on.
+/// A key with its new value and expiry time, or with `None` to remove it.
 pub type RowChange = (Vec<u8>, Option<(Vec<u8>, u64)>);
 
-/// Puts rows, and removes the keys that have none.
+/// Stores the rows that have a value, and removes the others.
 pub(crate) fn apply_changes(trees: &mut Trees, kind: TableKind, rows: &[RowChange]) {
     for (key, row) in rows {
         match row {

@@ -1,9 +1,9 @@
-//! Tables in memory that are persisted in sled for the next start: all rows but the history.
+//! In-memory tables that are persisted in sled: all rows except the history.
 //!
-//! Changes are made in memory. The runs that they are in are noted, and given to the
-//! [writer](super::writer) as they are then: those that somebody waits for after each group of calls, the
-//! others a few at a time while it has nothing else to do. However often a run changes meanwhile, it is
-//! written once.
+//! Writes change memory and mark their chunk as dirty. Dirty chunks go to the
+//! [writer](super::writer) with their current contents: durable ones after each group commit, the
+//! others in small write-behind batches while the writer is idle. A chunk is written once, however
+//! often it changed meanwhile.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -25,33 +25,34 @@ use crate::{
     journal::{LoadError, syncer::Syncer},
 };
 
-/// sled's tree of runs.
+/// Name of the sled tree that holds the chunks.
 const CHUNKS_TREE: &str = "rows";
 
-/// Between two portions of what nobody waits for.
+/// Minimum interval between write-behind batches.
 pub(crate) const WRITE_BEHIND_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Runs in such a portion: whoever logs in meanwhile waits until it is written.
+/// Chunks per write-behind batch. A durable write, such as a login, may have to wait for one batch.
 const WRITE_BEHIND_BATCH_CHUNKS: usize = 32;
 
-/// How often each run is read when it is loaded. sled looks at how much it has in memory only when 64 pages
-/// of a part of it were read, however large they are.
+/// Number of times each chunk is read while loading, to make sled evict it. sled checks its cache
+/// size only after 64 page reads in a cache shard, however large the pages are.
 const CACHE_EVICTION_READS: usize = 4;
 
-/// The tables, and what of them is still to be written.
+/// The in-memory tables, and their chunks that are not persisted yet.
 pub(crate) struct PersistedTables {
-    /// In the order of [`Kind::ALL`].
+    /// In the order of [`TableKind::ALL`].
     tables: Vec<Table>,
     /// Summaries of the replicated tables, updated by every write.
     digests: Digests,
     chunks: ChunkIndex,
-    /// Runs that changed: those that are waited for, and the others.
+    /// Dirty chunks that a caller waits for. `dirty_deferred` holds the others.
     dirty_durable: BTreeSet<ChunkKey>,
     dirty_deferred: BTreeSet<ChunkKey>,
-    /// Where in the second of these the writer is.
+    /// Position of the write-behind in `dirty_deferred`.
     write_behind_cursor: ChunkKey,
     last_batch_at: Instant,
-    /// Whether what is written is waited for, and whether anything was since that was said.
+    /// Whether the current call's writes are durable. `is_touched` is set once it has written
+    /// anything.
     is_durable: bool,
     is_touched: bool,
     writer: SledWriter,
@@ -59,7 +60,7 @@ pub(crate) struct PersistedTables {
 }
 
 impl PersistedTables {
-    /// Reads all of it. `moves` is called as long as it gets on.
+    /// Loads all rows from sled. Calls `on_progress` as loading advances.
     pub(crate) fn open(
         db: Db,
         log: std::fs::File,
@@ -92,8 +93,8 @@ impl PersistedTables {
                     rows.push(Row::new(key, value));
                     digests.add(kind, key, value);
                 } else {
-                    // Its writer was stopped when it cut the run. It must not come back when the next one
-                    // goes, so this one is written anew before.
+                    // A crash interrupted the split of this chunk. The stale row must not reappear
+                    // when the next chunk is deleted, so this chunk is rewritten first.
                     dirty_durable.insert(ChunkKey::from(&*start));
                 }
             });
@@ -120,7 +121,7 @@ impl PersistedTables {
         })
     }
 
-    /// The rows of one kind.
+    /// Returns one table.
     pub(crate) fn table(&self, kind: TableKind) -> &Table {
         &self.tables[kind as usize - 1]
     }
@@ -130,17 +131,17 @@ impl PersistedTables {
         &self.digests
     }
 
-    /// Says whether somebody waits until what is written from now on survives the death of the process.
+    /// Starts a call, and sets whether its writes must be persisted before it returns.
     pub(crate) fn begin_call(&mut self, is_durable: bool) {
         (self.is_durable, self.is_touched) = (is_durable, false);
     }
 
-    /// Whether anything was written since.
+    /// Returns whether anything was written since `begin_call`.
     pub(crate) fn is_touched(&self) -> bool {
         self.is_touched
     }
 
-    /// Writes a row; without a value it is removed.
+    /// Writes a row, or removes it if `value` is `None`.
     pub(crate) fn write(&mut self, kind: TableKind, key: &[u8], value: Option<&[u8]>) {
         self.is_touched = true;
         let table = &mut self.tables[kind as usize - 1];
@@ -152,7 +153,7 @@ impl PersistedTables {
             table.put(key, value);
         }
         let chunk = self.chunks.chunk_of(kind, key);
-        // What somebody else has written and nobody waited for is waited for now.
+        // A durable call also waits for an earlier deferred write to the same chunk.
         if self.is_durable && (self.dirty_deferred.remove(&chunk) || is_new) {
             self.dirty_durable.insert(chunk);
         } else if is_new && !self.dirty_durable.contains(&chunk) {
@@ -160,7 +161,8 @@ impl PersistedTables {
         }
     }
 
-    /// Has written what is waited for, and then says so.
+    /// Submits the durable dirty chunks to the writer, and runs `callbacks` once they are
+    /// persisted.
     pub(crate) fn commit(&mut self, callbacks: Vec<CommitCallback>) {
         let chunks = std::mem::take(&mut self.dirty_durable);
         let writes: Vec<_> = chunks
@@ -175,7 +177,7 @@ impl PersistedTables {
         }
     }
 
-    /// Has a little written of what nobody waits for, if it is time; says whether there is more.
+    /// Submits a write-behind batch if one is due. Returns whether deferred chunks remain.
     pub(crate) fn write_behind(&mut self) -> bool {
         if !self.dirty_deferred.is_empty()
             && !self.writer.is_busy()
@@ -186,7 +188,7 @@ impl PersistedTables {
         !self.dirty_deferred.is_empty()
     }
 
-    /// Has all written, and waits for it. `moves` is called as long as it gets on.
+    /// Writes all dirty chunks and waits for the writer. Calls `on_progress` as it advances.
     fn flush_all(&mut self, on_progress: &dyn Fn()) -> Result<(), StoreError> {
         self.commit(Vec::new());
         let mut steps = 0;
@@ -194,7 +196,7 @@ impl PersistedTables {
             self.health.check()?;
             if self.writer.is_busy() {
                 self.health.heartbeat();
-                // A portion may be long: a table that is new is one run.
+                // One batch may take long: a new table is a single chunk.
                 if std::mem::replace(&mut steps, self.health.writer_heartbeats()) != steps {
                     on_progress();
                 }
@@ -208,14 +210,14 @@ impl PersistedTables {
         }
     }
 
-    /// Has all written, and then that it is a store. Until then it is none.
+    /// Persists all rows, then the format version, which marks the store as initialized.
     pub(crate) fn put_format(&mut self, on_progress: &dyn Fn()) -> Result<(), StoreError> {
         self.flush_all(on_progress)?;
         self.writer.submit(WriterTask::WriteFormat);
         self.flush_all(on_progress)
     }
 
-    /// Has all written, and lets go of sled; without room only what somebody waits for.
+    /// Persists all rows and closes sled. Without disk space, deferred writes are dropped.
     pub(crate) fn close(mut self, has_disk_space: bool) -> Result<(), StoreError> {
         if !has_disk_space {
             self.dirty_deferred.clear();
@@ -251,7 +253,7 @@ impl PersistedTables {
     }
 }
 
-/// Tells what is wrong with the data from what is wrong around it.
+/// Classifies a sled error as corruption or as an I/O error.
 pub(crate) fn classify_sled_error(error: sled::Error) -> LoadError {
     use std::io::ErrorKind::{InvalidData, UnexpectedEof};
     match error {

@@ -1,7 +1,7 @@
-//! Replicated rows as nodes exchange them: read page by page, and merged with the rows here.
+//! Replicated rows as nodes exchange them: read page by page, and merged into the local tables.
 //!
-//! **Invariant:** nodes that have merged each other's records hold the same rows, whatever the order and however
-//! often a record came.
+//! **Invariant:** nodes that have merged each other's records hold the same rows, regardless of the
+//! order of the records and of duplicates.
 
 #[cfg(test)]
 mod tests;
@@ -39,8 +39,8 @@ pub enum ReplicatedRecord {
 pub struct ScanRequest {
     /// The table to read.
     pub table: ReplicatedTable,
-    /// The windows to read, in ascending order. `None` reads the whole table in the order of its keys, which
-    /// is the cheapest order to store.
+    /// The windows to read, in ascending order. `None` reads the whole table in the order of its
+    /// keys, which is the cheapest order to store.
     pub windows: Option<Vec<u64>>,
     /// The end of the previous page.
     pub after: Option<ScanPosition>,
@@ -59,7 +59,7 @@ pub struct ScanPosition {
 pub struct RecordPage {
     /// The records. Rows that cannot be read are left out.
     pub records: Vec<ReplicatedRecord>,
-    /// Where the next page begins; `None` at the end.
+    /// Position at which the next page begins; `None` on the last page.
     pub next: Option<ScanPosition>,
 }
 
@@ -68,7 +68,7 @@ pub struct RecordPage {
 pub struct MergeOutcome {
     /// Number of records that changed something.
     pub changed: u64,
-    /// Sessions that were ended.
+    /// Sessions that were revoked.
     pub ended: Vec<Session>,
     /// Sessions that replaced one with the same id, live or ended.
     pub renewed: Vec<Session>,
@@ -81,7 +81,7 @@ pub struct MergeOutcome {
 /// A merge in progress.
 pub(crate) struct Merge {
     records: VecDeque<ReplicatedRecord>,
-    /// The last session examined for the first record, if that is a revocation of many.
+    /// The last session examined for the first record, if that revokes all sessions of a user.
     after: Option<String>,
     pub(crate) outcome: MergeOutcome,
 }
@@ -97,7 +97,7 @@ impl std::fmt::Debug for ScanPosition {
 }
 
 impl ReplicatedRecord {
-    /// Whether the record only withdraws access.
+    /// Returns whether the record only withdraws access.
     pub(crate) fn is_tombstone(&self) -> bool {
         match self {
             Self::Account(account) => account.is_tombstone(),
@@ -119,7 +119,7 @@ impl ReplicatedRecord {
 }
 
 impl Merge {
-    /// Begins to merge those of the records that can be stored.
+    /// Starts a merge. Invalid records are logged and skipped.
     pub(crate) fn new(mut records: Vec<ReplicatedRecord>) -> Self {
         records.retain(|record| {
             let checked = record.check();

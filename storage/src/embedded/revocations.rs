@@ -1,5 +1,7 @@
-//! Revocations: what ended sessions before their time. They are kept until no copy of a session
-//! could count any more: a node that had a copy and was cut off must not bring it back.
+//! Revocations: tombstones of sessions that were ended before they expired.
+//!
+//! A revocation is retained until every copy of its sessions has expired, so that a partitioned
+//! node cannot resurrect them.
 
 use std::fmt;
 
@@ -17,29 +19,30 @@ use crate::{
 };
 
 const TABLE_NAME: &str = "revocations";
-/// The first byte of a key, which tells what the rest is.
+/// First byte of a key that continues with a session id. Keys with `USER_KEY_PREFIX` continue with
+/// a user.
 const SESSION_KEY_PREFIX: u8 = b's';
 const USER_KEY_PREFIX: u8 = b'u';
 
-/// The end of one session, or of all sessions of a user.
+/// Revokes one session, or all sessions of a user.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// Which session; none: all of the user. A secret: `Debug` does not print it.
+    /// The session id, or `None` for all sessions of the user. A secret: `Debug` does not print it.
     pub session: Option<String>,
-    /// Whose sessions.
+    /// The user that the sessions belong to.
     pub user: String,
-    /// Sessions made until then are ended, unix milliseconds; later ones are not.
+    /// Sessions created at or before this time are revoked, in Unix milliseconds.
     pub revoked_ms: u64,
-    /// How long it is kept, unix milliseconds: longer than any session that it ended.
+    /// Expiry of the revocation, in Unix milliseconds. It outlasts every session that it revoked.
     pub expires_ms: u64,
 }
 
-/// Some revocations, in no order that means anything.
+/// One page of revocations, in unspecified order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevocationPage {
-    /// Those that were found.
+    /// The matching revocations.
     pub revocations: Vec<Revocation>,
-    /// Where to go on; none at the end.
+    /// Key to continue after, or `None` on the last page.
     pub next: Option<Vec<u8>>,
 }
 
@@ -66,9 +69,11 @@ impl fmt::Debug for Revocation {
     }
 }
 
-/// Ends the sessions that a revocation is about and keeps it, with `heard_ms` if it says anything
-/// new. Of a user's sessions it looks at no more than `limit`, those after the id `after`. Returns the
-/// sessions that it ended, and the id to go on after if there may be more.
+/// Stores a revocation and removes the sessions that it covers. `received_at_ms` is recorded only
+/// if the stored revocation changes.
+///
+/// For a user-wide revocation, examines at most `limit` sessions after the id `after`. Returns the
+/// removed sessions, and the id to continue after if there may be more.
 pub(crate) fn put(
     trees: &mut Trees,
     revocation: &Revocation,
@@ -95,7 +100,7 @@ pub(crate) fn put(
     if let Some((known, _)) = &known {
         merged.revoked_ms = merged.revoked_ms.max(known.revoked_ms);
         merged.expires_ms = merged.expires_ms.max(known.expires_ms);
-        // An id may have had several users. Any rule will do that all nodes share.
+        // An id may have belonged to several users. Any tie-break works if all nodes use it.
         merged.user = merged.user.max(known.user.clone());
     }
     if known.is_none_or(|(known, _)| known != merged) {
@@ -108,7 +113,7 @@ pub(crate) fn put(
     Ok((ended, next))
 }
 
-/// Up to when sessions with this id and user are ended, if they are.
+/// Returns the time up to which sessions with this id or user are revoked, if any.
 pub(crate) fn revoked_until(
     trees: &Trees,
     id: &str,
@@ -123,7 +128,8 @@ pub(crate) fn revoked_until(
     Ok(until_ms)
 }
 
-/// Returns a revocation that ends this session, after making it last at least as long as the session.
+/// Returns the revocation that covers `session`, if any, after extending it to last at least as
+/// long as the session.
 pub(crate) fn extend_to_cover(
     trees: &mut Trees,
     session: &Session,
@@ -152,13 +158,13 @@ pub(crate) fn extend_to_cover(
     Ok(None)
 }
 
-/// Whether there is a revocation of the session with this id.
+/// Returns whether there is a revocation for this session id.
 pub(crate) fn exists(trees: &Trees, id: &str) -> bool {
     let key = key(SESSION_KEY_PREFIX, id);
     trees.table(TableKind::Revocation).get(&key).is_some()
 }
 
-/// Those of the next `limit` rows after a key that were heard of at `since_ms` or later.
+/// Scans `limit` rows after the key `after`, and returns those received at or after `since_ms`.
 pub(crate) fn page(
     trees: &Trees,
     after: Option<&[u8]>,

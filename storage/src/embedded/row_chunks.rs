@@ -1,10 +1,12 @@
-//! PURE: runs of rows, each of which is one row of sled's.
+//! PURE: packs adjacent rows into chunks, each stored as one sled row.
 //!
-//! sled takes a page for every few rows, so a million small ones are slow to read. A row of its tree
-//! `rows` therefore holds a *run*: neighbouring rows of one table. Its key is the number of the table and
-//! the key that the run begins with. A run ends where the next one begins, whatever else it may hold:
-//! so one that has become too long is cut by writing its last part first, and a writer that is stopped at any
-//! write leaves each row where it is looked for.
+//! sled uses a page for every few rows, so a million small rows are slow to load. Each row of its
+//! tree `rows` therefore holds a *chunk* of adjacent rows of one table, keyed by the table id and
+//! the chunk's first key.
+//!
+//! A chunk ends where the next one begins, and any rows that it holds beyond that are ignored. An
+//! oversized chunk is therefore split by writing its last part first: a crash after any write
+//! leaves every row in the chunk where it is looked up.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -13,19 +15,19 @@ use super::kinds::TableKind;
 use crate::codec::{RowReader, RowWriter};
 use crate::error::StoreError;
 
-/// The longest that a run gets, unless one row of it is longer.
+/// Maximum size of a chunk, unless a single row is larger.
 const MAX_CHUNK_BYTES: usize = 2 << 10;
 
-/// How long its parts are when it is cut: they have room to grow.
+/// Size of the parts when a chunk is split, which leaves them room to grow.
 const SPLIT_TARGET_BYTES: usize = MAX_CHUNK_BYTES / 4 * 3;
 
-/// The number of a table, and the key that a run begins with.
+/// Key of a chunk: the table id followed by the chunk's first key.
 pub(crate) type ChunkKey = Box<[u8]>;
 
-/// A row of sled, and what it is from then on; none: it is removed.
+/// A chunk's key with its new contents, or with `None` to remove it.
 pub(crate) type ChunkWrite = (ChunkKey, Option<Vec<u8>>);
 
-/// Where all runs begin. Each table has one that begins with the empty key, if only in here.
+/// The keys of all chunks. Every table has a chunk for the empty key, even if it is not stored.
 pub(crate) struct ChunkIndex(BTreeSet<ChunkKey>);
 
 impl ChunkIndex {
@@ -33,21 +35,21 @@ impl ChunkIndex {
         Self(TableKind::ALL.map(|kind| start(kind, &[])).into())
     }
 
-    /// Notes a run that is there.
+    /// Registers an existing chunk.
     pub(crate) fn add(&mut self, start: &[u8]) {
         if !self.0.contains(start) {
             self.0.insert(start.into());
         }
     }
 
-    /// The run that a row is in.
+    /// Returns the key of the chunk that contains a row.
     pub(crate) fn chunk_of(&self, kind: TableKind, key: &[u8]) -> ChunkKey {
         let key = start(kind, key);
         let mut before = self.0.range::<[u8], _>((Unbounded, Included(&*key)));
         before.next_back().cloned().unwrap_or(key)
     }
 
-    /// The rows of a table from the begin of a run on end with it.
+    /// Collects the rows of the chunk `start`, from an iterator that begins at its first row.
     pub(crate) fn rows_in_chunk<'a>(
         &self,
         start: &[u8],
@@ -59,8 +61,8 @@ impl ChunkIndex {
         rows.take_while(|(key, _)| is_in(key)).collect()
     }
 
-    /// What sled has to hold now that these are the rows of a run, in the order in which it must be
-    /// written.
+    /// Returns the sled writes that store `rows` as this chunk, splitting it if needed. They must
+    /// be applied in order.
     pub(crate) fn plan_writes(&mut self, chunk: &[u8], rows: &[(&[u8], &[u8])]) -> Vec<ChunkWrite> {
         if rows.is_empty() {
             if chunk.len() > 1 {
@@ -97,12 +99,12 @@ impl ChunkIndex {
     }
 }
 
-/// The key of a run.
+/// Builds the key of a chunk.
 fn start(kind: TableKind, key: &[u8]) -> ChunkKey {
     [&[kind as u8][..], key].concat().into()
 }
 
-/// Takes a run apart.
+/// Decodes a chunk and calls the closure with each key and value.
 pub(crate) fn for_each_row(
     chunk: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]),
@@ -125,7 +127,7 @@ mod tests {
 
     type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    /// What a start finds, and whether a run held what is not its.
+    /// Returns the rows that a restart would load from `disk`.
     fn found(disk: &BTreeMap<ChunkKey, Vec<u8>>) -> Map {
         let mut chunks = ChunkIndex::new();
         disk.keys().for_each(|start| chunks.add(start));
@@ -151,7 +153,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever write is the last, each row is as it was before the change or as it is after it.
+        /// After a crash at any write, the rows are either as before the change or as after it.
         #[test]
         fn chunk_split_is_crash_safe(
             changes in vec((vec(0..4_u8, 0..4), proptest::option::weighted(0.7, 0..900_usize)), 1..80),

@@ -1,4 +1,4 @@
-//! Logins, by id and by user.
+//! The sessions table, indexed by id and by user.
 
 use std::{cmp::Ordering, fmt};
 
@@ -16,19 +16,20 @@ use crate::{
     error::StoreError,
 };
 
-/// How long a session is kept after it expired, so that `expired` can be told from `unknown`.
+/// Time for which an expired session is retained, so that `expired` can be distinguished from
+/// `unknown`.
 pub const EXPIRED_SESSION_RETENTION_MS: u64 = 60 * 60 * 1000;
 
-/// One login of one user.
+/// A user's login session.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// What the client presents. A secret: `Debug` does not print it.
+    /// The id that the client presents. A secret: `Debug` does not print it.
     pub id: String,
-    /// Whose login it is.
+    /// The user that the session belongs to.
     pub user: String,
-    /// When it was made, unix milliseconds. Of two with the same id the later one counts.
+    /// Creation time, in Unix milliseconds. Of two sessions with the same id, the later one wins.
     pub created_ms: u64,
-    /// From when on it is no longer valid, unix milliseconds.
+    /// Expiry time, in Unix milliseconds.
     pub expires_ms: u64,
 }
 
@@ -41,14 +42,14 @@ pub(crate) enum MergeResult {
     Renewed,
     /// This version of the session was already stored.
     Duplicate,
-    /// A later version is here.
+    /// A later version is already stored.
     Outdated,
     /// The session was ended by this revocation.
     Revoked(Revocation),
 }
 
 impl MergeResult {
-    /// Whether the copy is the version that the store holds.
+    /// Returns whether the copy is the version that the store holds.
     pub(crate) fn is_current(&self) -> bool {
         matches!(self, Self::Added | Self::Renewed | Self::Duplicate)
     }
@@ -63,7 +64,7 @@ impl Session {
 
 #[cfg(test)]
 impl Session {
-    /// One that lasts.
+    /// Creates a session that expires in the far future.
     pub(crate) fn for_test(id: impl ToString, user: &str) -> Self {
         Self {
             id: id.to_string(),
@@ -91,8 +92,8 @@ impl fmt::Debug for Session {
     }
 }
 
-/// Stores a session that is made now, later than whatever ended sessions like it and than the one
-/// that it takes the place of. Returns it as it is stored.
+/// Stores a new session and returns it. Its creation time is moved past any matching revocation and
+/// past the session that it replaces.
 pub(crate) fn create(trees: &mut Trees, mut session: Session) -> Result<Session, StoreError> {
     let ended_ms = revocations::revoked_until(trees, &session.id, &session.user)?;
     let before = trees.get::<Session>(TableKind::Session, &session.id)?;
@@ -104,8 +105,8 @@ pub(crate) fn create(trees: &mut Trees, mut session: Session) -> Result<Session,
     Ok(session)
 }
 
-/// Stores a copy of a session that was made elsewhere, unless it was ended or a later one is here. Of two made
-/// in the same millisecond the longer one wins.
+/// Merges a session from another node, unless it is revoked or a later version is stored. Of two
+/// created in the same millisecond, the longer-lived one wins.
 pub(crate) fn merge(trees: &mut Trees, session: &Session) -> Result<MergeResult, StoreError> {
     let ended_ms = revocations::revoked_until(trees, &session.id, &session.user)?;
     if ended_ms >= Some(session.created_ms)
@@ -124,7 +125,8 @@ pub(crate) fn merge(trees: &mut Trees, session: &Session) -> Result<MergeResult,
     };
     put(trees, winner);
     if loser.expires_ms > winner.expires_ms {
-        // Without a tombstone, a node that still has the loser would bring it back once the winner is swept.
+        // Without a tombstone, a node that still has the loser would bring it back once the winner
+        // is swept.
         revocations::put(
             trees,
             &Revocation::for_session(loser),
@@ -150,20 +152,21 @@ pub(crate) fn put(trees: &mut Trees, session: &Session) {
     );
 }
 
-/// Whoever removes one that is gone waits until that is kept, too.
+/// Removes a session and returns it. The row is touched even if absent, so that the caller waits
+/// until an earlier removal is durable.
 pub(crate) fn delete(trees: &mut Trees, id: &str) -> Result<Option<Session>, StoreError> {
     let session = trees.get(TableKind::Session, id)?;
     trees.remove(TableKind::Session, id.as_bytes());
     Ok(session)
 }
 
-/// Sessions that can be read, those that last longest first.
+/// Returns all decodable sessions, the latest expiry first.
 pub(crate) fn latest_expiring_first(trees: &Trees) -> impl Iterator<Item = Session> {
     let rows = trees.table(TableKind::Session).latest_expiring_first();
     rows.filter_map(|(key, row)| Session::decode(TableKind::Session, key, row).ok())
 }
 
-/// At most `limit` sessions of a user, ordered by id, those after the id `after`.
+/// Returns up to `limit` sessions of a user after the id `after`, ordered by id.
 pub(crate) fn list_for_user(
     trees: &Trees,
     user: &str,
@@ -178,8 +181,8 @@ pub(crate) fn list_for_user(
         .collect()
 }
 
-/// Removes at most `limit` sessions of a user, those after the id `after`. Returns them, and the id to
-/// go on after if there may be more.
+/// Removes up to `limit` sessions of a user after the id `after`. Returns them, and the id to
+/// continue after if there may be more.
 pub(crate) fn delete_for_user(
     trees: &mut Trees,
     user: &str,
@@ -195,7 +198,7 @@ pub(crate) fn delete_for_user(
     Ok((sessions, next))
 }
 
-/// Whose session a row is; none if it cannot be read.
+/// Returns the user of a stored session, or `None` if the row is corrupt.
 pub(crate) fn owner(row: &[u8]) -> Option<&[u8]> {
     let body = Envelope::decode("", row).ok()?.body;
     let mut reader = RowReader::new("", body).ok()?;

@@ -1,7 +1,7 @@
-//! A table in memory: rows are found by key, by when they end and by whose they are.
+//! An in-memory table, indexed by key, by expiry and by owner.
 //!
-//! A row is one piece of memory that all its orders share, each with a number beside it that nearly
-//! always tells two rows apart, so that an order seldom has to look at the rows themselves.
+//! A row is one allocation shared by all indexes. Each index entry has a 64-bit rank that nearly
+//! always decides a comparison, so lookups rarely dereference the rows.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -9,16 +9,16 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound::{self, Unbounded};
 use std::sync::Arc;
 
-/// What a table has to know of its values.
+/// Functions that extract the secondary index keys from a value.
 #[derive(Clone, Copy)]
 pub(crate) struct IndexKeys {
-    /// When a row may be removed; none if it stays, or cannot be read.
+    /// Returns a row's expiry time, or `None` if it never expires or is corrupt.
     pub(crate) expiry: fn(&[u8]) -> Option<u64>,
-    /// Whose a row is, where that is asked for.
+    /// Returns a row's owner, for tables that are queried by owner.
     pub(crate) owner: fn(&[u8]) -> Option<&[u8]>,
 }
 
-/// The length of its key (2 bytes), the key, the value.
+/// A row in one allocation: key length (2 bytes), key, value.
 #[derive(Clone)]
 pub(crate) struct Row(Arc<[u8]>);
 
@@ -34,7 +34,7 @@ impl Row {
     }
 }
 
-/// A row in one of the orders: by a number, then by key.
+/// An index entry, ordered by rank and then by key.
 #[derive(Clone)]
 struct IndexEntry {
     rank: u64,
@@ -42,13 +42,13 @@ struct IndexEntry {
 }
 
 impl IndexEntry {
-    /// In the order of keys.
+    /// Creates an entry for the primary index.
     fn new(row: Row) -> Self {
         let rank = key_prefix_rank(row.parts().0);
         Self { rank, row }
     }
 
-    /// To look for a place in an order.
+    /// Creates an entry without a value, for lookups and range bounds.
     fn search_key(rank: u64, key: &[u8]) -> Self {
         let row = Row::new(key, &[]);
         Self { rank, row }
@@ -76,7 +76,7 @@ impl PartialEq for IndexEntry {
 
 impl Eq for IndexEntry {}
 
-/// The first bytes of a key: keys sort as these do, and then as they do themselves.
+/// Returns the first 8 bytes of a key as an integer that sorts like the key.
 fn key_prefix_rank(key: &[u8]) -> u64 {
     let mut first = [0; 8];
     let length = key.len().min(8);
@@ -84,18 +84,19 @@ fn key_prefix_rank(key: &[u8]) -> u64 {
     u64::from_be_bytes(first)
 }
 
-/// One table.
+/// An in-memory table with its indexes.
 pub(crate) struct Table {
     index_keys: IndexKeys,
     by_key: BTreeSet<IndexEntry>,
     by_expiry: BTreeSet<IndexEntry>,
     by_owner: BTreeSet<IndexEntry>,
-    /// Nobody outside can choose names that come together.
+    /// Randomly seeded, so that clients cannot force hash collisions between owners.
     hasher: RandomState,
 }
 
 impl Table {
-    /// One with these rows. An order made in one go takes less room than one that grew.
+    /// Builds a table from `rows`. A bulk-built index uses less memory than one that grew by
+    /// inserts.
     pub(crate) fn new(index_keys: IndexKeys, rows: Vec<Row>) -> Self {
         let mut table = Self {
             index_keys,
@@ -105,7 +106,7 @@ impl Table {
             hasher: RandomState::new(),
         };
         let rows = || table.by_key.iter().map(|it| &it.row);
-        // With a million rows each takes a good part of the start.
+        // Built in parallel: with a million rows, each index takes a good part of the startup time.
         let (by_expiry, by_owner) = std::thread::scope(|scope| {
             let by_expiry =
                 scope.spawn(|| rows().filter_map(|row| table.expiry_entry(row)).collect());
@@ -117,7 +118,7 @@ impl Table {
         table
     }
 
-    /// The value of a row.
+    /// Returns the value for `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let found = self
             .by_key
@@ -125,7 +126,7 @@ impl Table {
         found.map(|found| found.row.parts().1)
     }
 
-    /// Rows in the order of their keys, from some key on.
+    /// Returns the rows from the bound `first` on, in key order.
     pub(crate) fn range_from<'a>(
         &'a self,
         first: Bound<&[u8]>,
@@ -135,7 +136,7 @@ impl Table {
         found.map(|found| found.row.parts())
     }
 
-    /// The same, those after `after`.
+    /// Returns the rows after the key `after`, in key order.
     pub(crate) fn range_after<'a>(
         &'a self,
         after: Option<&[u8]>,
@@ -143,7 +144,7 @@ impl Table {
         self.range_from(after.map_or(Unbounded, Bound::Excluded))
     }
 
-    /// Rows that may be removed at `now_ms`, the oldest first.
+    /// Returns the rows that have expired at `now_ms`, the oldest first.
     pub(crate) fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&[u8], &[u8])> {
         let expired = self
             .by_expiry
@@ -152,8 +153,8 @@ impl Table {
         expired.map(|found| found.row.parts())
     }
 
-    /// Returns rows with their expiry, in that order, from `due_ms` on. Of those that expire at `due_ms` itself,
-    /// only those after the key `after`.
+    /// Returns rows with their expiry, in that order, from `due_ms` on. Of those that expire at
+    /// `due_ms` itself, only those after the key `after`.
     pub(crate) fn range_by_expiry<'a>(
         &'a self,
         due_ms: u64,
@@ -169,12 +170,12 @@ impl Table {
         })
     }
 
-    /// Rows that may be removed at some time, those that stay longest first.
+    /// Returns the expiring rows, the latest expiry first.
     pub(crate) fn latest_expiring_first(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.by_expiry.iter().rev().map(|found| found.row.parts())
     }
 
-    /// An owner's rows in the order of their keys, those after `after`.
+    /// Returns an owner's rows after the key `after`, in key order.
     pub(crate) fn rows_of_owner<'a>(
         &'a self,
         owner: &'a [u8],
@@ -193,13 +194,12 @@ impl Table {
         })
     }
 
-    /// How many rows there are.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.by_key.len()
     }
 
-    /// Writes a row; without a value it is removed.
+    /// Writes a row, or removes it if `value` is `None`.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
         let new = IndexEntry::new(Row::new(key, value.unwrap_or_default()));
         let old = match value {
@@ -242,13 +242,13 @@ mod tests {
 
     use super::*;
 
-    /// Of these rows the first byte says when they end, the second one whose they are.
+    /// In test rows, the first byte is the expiry and the second the owner.
     const INDEX_KEYS: IndexKeys = IndexKeys {
         expiry: |value| value.first().map(|due| u64::from(*due)),
         owner: |value| value.get(1..2),
     };
 
-    /// Every order fits the map.
+    /// Asserts that every index agrees with `map`.
     fn check(table: &Table, map: &BTreeMap<Vec<u8>, Vec<u8>>) {
         let all: Vec<_> = map
             .iter()

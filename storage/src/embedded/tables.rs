@@ -1,4 +1,5 @@
-//! Every table by name, wherever its rows are: so a backup reads them.
+//! Uniform access to all tables by name, whatever their storage. Used by backup, restore and
+//! upgrades.
 
 use super::{kinds::TableKind, meta, trees::Trees};
 use crate::error::StoreError;
@@ -8,18 +9,18 @@ use crate::journal::index::{ENTRIES_TABLE, STATE_TABLE};
 /// A key and its value.
 pub(crate) type Row = (Vec<u8>, Vec<u8>);
 
-/// A table, by what holds it.
+/// Any table, grouped by where it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TableName {
     Persisted(TableKind),
-    /// It is of the history, and has this number there.
+    /// A table of the history journal, with its id there.
     History(u8),
-    /// It has one row, the format.
+    /// The table whose only row is the format version.
     Format,
 }
 
 impl TableName {
-    /// In the order in which a backup has them.
+    /// All tables, in backup order.
     pub(crate) const ALL: [Self; 14] = [
         Self::Persisted(TableKind::Session),
         Self::Persisted(TableKind::Revocation),
@@ -46,14 +47,13 @@ impl TableName {
         }
     }
 
-    /// The table of this name.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|table| table.name() == name)
     }
 }
 
 impl Trees {
-    /// The value of a row of any table.
+    /// Returns the value of a row of any table.
     pub(crate) fn get_row(
         &self,
         name: TableName,
@@ -66,7 +66,7 @@ impl Trees {
         })
     }
 
-    /// The rows of any table in the order of their keys, those after `after`.
+    /// Returns the rows of any table after the key `after`, in key order.
     pub(crate) fn rows_after<'a>(
         &'a self,
         name: TableName,
@@ -92,7 +92,7 @@ impl Trees {
         }
     }
 
-    /// Writes a row of any table; without a value it is removed.
+    /// Writes a row of any table, or removes it if `value` is `None`.
     pub(crate) fn set_row(
         &mut self,
         name: TableName,
@@ -102,7 +102,7 @@ impl Trees {
         match name {
             TableName::Persisted(kind) => self.write(kind, key, value),
             TableName::History(table) => self.write_history(&[RowWrite { table, key, value }])?,
-            // Each store has its own.
+            // Every store writes its own format version.
             TableName::Format => {}
         }
         Ok(())

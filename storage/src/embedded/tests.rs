@@ -1,5 +1,5 @@
-//! Any order of calls leaves the rows that a plain map would hold, also once they are read from the disk
-//! again.
+//! Model-based tests: after any sequence of calls, and after a reload from disk, the tables match
+//! plain maps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,21 +38,22 @@ enum Step {
     Sweep(u64),
 }
 
-/// What the rows should be. The third of a counter is its end.
+/// The expected contents of the tables. Counters map to their value and expiry.
 #[derive(Default)]
 struct Model {
     sessions: BTreeMap<String, Session>,
     counters: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
-    /// By session and user: until when sessions are ended, and how long that is kept.
+    /// Revocation time and expiry, by session id and user.
     revocations: BTreeMap<(Option<String>, String), (u64, u64)>,
 }
 
-/// Few names, so that steps meet; one user's name begins like another's.
+/// Generates few distinct names, so that steps collide. Some are prefixes of others.
 fn name() -> impl Strategy<Value = String> {
     prop_oneof![Just("a"), Just("ab"), Just("a\0b"), Just("")].prop_map(str::to_owned)
 }
 
-/// Few times, so that rows end together; sessions end an hour later than the others.
+/// Generates few distinct times, so that rows expire together. Sessions are swept an hour later
+/// than other rows.
 fn time() -> impl Strategy<Value = u64> {
     prop_oneof![
         0..6_u64,
@@ -99,7 +100,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Model {
-    /// Does a step here and there, and compares the answers.
+    /// Applies a step to the model and to the tables, and compares the results.
     fn apply(&mut self, trees: &mut Trees, step: Step) {
         match step {
             Step::PutSession(session) => {
@@ -242,7 +243,7 @@ impl Model {
     }
 }
 
-/// As few as can be.
+/// The smallest possible batch, to exercise pagination.
 const BATCH_SIZE: usize = 1;
 
 fn in_batches(mut end: impl FnMut(Option<&str>) -> (Vec<Session>, Option<String>)) -> Vec<Session> {
@@ -257,7 +258,7 @@ fn in_batches(mut end: impl FnMut(Option<&str>) -> (Vec<Session>, Option<String>
     }
 }
 
-/// An empty store; its folder goes with the first of these.
+/// Creates an empty store in a temporary directory.
 pub(super) fn new_store() -> (tempfile::TempDir, StorePaths, Trees) {
     let dir = tempfile::tempdir().unwrap();
     let files = StorePaths::new(dir.path()).unwrap();
@@ -295,7 +296,6 @@ proptest! {
     }
 }
 
-/// What was read of a session in MongoDB.
 fn mongo_session(document: &str, user: &str, expires_ms: u64) -> CachedMongoSession {
     CachedMongoSession {
         document_id: document.to_owned(),
@@ -370,7 +370,7 @@ fn debug_redacts_session_ids() {
     assert!(!debug.contains("hunter2"), "{debug}");
 }
 
-/// Changes many counters, for which nobody waits.
+/// Writes many counters as deferred writes.
 fn write_many_counters(trees: &mut Trees) {
     trees.persisted.begin_call(false);
     for number in 0..1000_u32 {
@@ -379,7 +379,7 @@ fn write_many_counters(trees: &mut Trees) {
     }
 }
 
-/// Returns once all is kept that is waited for.
+/// Commits the durable writes and waits until they are persisted.
 fn commit_and_wait(trees: &mut Trees) {
     let (tx, rx) = std::sync::mpsc::channel();
     trees
@@ -401,7 +401,7 @@ fn session_deletion_is_persisted_before_deferred_writes() {
     write_many_counters(&mut trees);
     mongo_sessions::delete(&mut trees, "d");
     commit_and_wait(&mut trees);
-    // As a kill would leave it.
+    // Copy the files as a crash would leave them.
     let killed = StorePaths {
         root: dir.path().join("killed"),
     };
@@ -427,7 +427,7 @@ fn repeated_session_delete_waits_for_durability() {
     }
 }
 
-/// Whoever opens a store gives up one that does not get on.
+/// Opening a store times out unless it reports progress.
 #[test]
 fn writing_a_new_table_reports_progress() {
     let (_dir, _, mut trees) = new_store();

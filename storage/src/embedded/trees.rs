@@ -1,4 +1,4 @@
-//! All open tables, as the storage thread has them: the rows in memory, and the history.
+//! All open tables, as owned by the storage thread: the in-memory rows and the history journal.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -24,22 +24,22 @@ use crate::{
     },
 };
 
-/// Everything that is open. Only storage threads have it.
+/// The open tables of a store. Only storage threads access them.
 pub(crate) struct Trees {
-    /// All rows but the history.
+    /// All rows except the history.
     pub(crate) persisted: PersistedTables,
     history: Journal<HistoryIndex>,
-    /// What was written since a backup began.
+    /// Rows written since a backup began.
     pub(crate) changed_rows: ChangedRows,
-    /// Beaten while long reads go on, so that they are not taken for a stuck thread.
+    /// Receives heartbeats during long reads, so that they are not mistaken for a stall.
     pub(crate) health: Arc<StorageHealth>,
     syncer: Syncer,
     sync_thread: SyncThread,
 }
 
 impl Trees {
-    /// Opens the rows that sled has, and the history: a new one if nothing is said of what is lived with.
-    /// `moves` is called now and then as long as it gets on.
+    /// Loads the rows from sled and opens the history, or creates a new history if `history` is
+    /// `None`. Calls `on_progress` as loading advances.
     pub(crate) fn open(
         db: Db,
         files: &StorePaths,
@@ -50,7 +50,7 @@ impl Trees {
         let (syncer, sync_thread) = Syncer::start(health.clone())?;
         let (dir, index, history_syncer) =
             (files.history(), HistoryIndex::default(), syncer.clone());
-        // It comes first: a store is one when sled says so, and then it must have a history.
+        // The history comes first: once sled has a format version, a history must exist.
         let history = match history {
             None => Journal::create(&dir, index, history_syncer)?,
             Some(leniency) => Journal::open(&dir, index, leniency, history_syncer, on_progress)?,
@@ -66,19 +66,21 @@ impl Trees {
         })
     }
 
-    /// Has all written, and then that it is a store. Until then it is none.
+    /// Persists all rows, then the format version, which marks the store as initialized.
     pub(crate) fn put_format(&mut self, on_progress: &dyn Fn()) -> Result<(), StoreError> {
         self.history.flush()?;
         self.persisted.put_format(on_progress)
     }
 
-    /// Hands the history as it is to the system, so that it survives the death of the process.
+    /// Writes the buffered history to the operating system, so that it survives a process crash.
     pub(crate) fn flush(&mut self) -> Result<(), StoreError> {
         Ok(self.history.flush()?)
     }
 
-    /// Does a little of what nobody waits for; says when there is more to do, if there is. sled does not
-    /// survive a full disk, so it is left alone without room.
+    /// Runs one step of write-behind and compaction. Returns the delay until the next step, or
+    /// `None` if no work remains.
+    ///
+    /// sled does not survive a full disk, so write-behind is skipped without disk space.
     pub(crate) fn run_maintenance(
         &mut self,
         has_disk_space: bool,
@@ -90,7 +92,8 @@ impl Trees {
         })
     }
 
-    /// Takes everything to the disk itself and lets go of it; without room only what somebody waits for.
+    /// Persists and syncs everything, then closes the tables. Without disk space, deferred writes
+    /// are dropped.
     pub(crate) fn close(mut self, has_disk_space: bool) -> Result<(), StoreError> {
         self.flush()?;
         self.persisted.close(has_disk_space)?;
@@ -99,14 +102,14 @@ impl Trees {
     }
 }
 
-/// Rows that are in memory.
+/// Access to the in-memory tables.
 impl Trees {
-    /// The rows of one kind.
+    /// Returns one table.
     pub(crate) fn table(&self, kind: TableKind) -> &Table {
         self.persisted.table(kind)
     }
 
-    /// The row with this key, taken apart.
+    /// Returns the decoded row for `key`.
     pub(crate) fn get<T: Decode>(
         &self,
         kind: TableKind,
@@ -117,7 +120,7 @@ impl Trees {
             .transpose()
     }
 
-    /// At most `limit` rows in the order of their keys, those after the key `after`.
+    /// Returns up to `limit` decoded rows after the key `after`, in key order.
     pub(crate) fn page<T: Decode>(
         &self,
         kind: TableKind,
@@ -144,9 +147,9 @@ impl Trees {
     }
 }
 
-/// The history.
+/// Access to the history.
 impl Trees {
-    /// Changes rows of the history, all of them or none.
+    /// Applies `writes` to the history atomically.
     pub(crate) fn write_history(&mut self, writes: &[RowWrite<'_>]) -> Result<(), StoreError> {
         for write in writes {
             self.changed_rows
@@ -155,7 +158,7 @@ impl Trees {
         Ok(self.history.commit(writes)?)
     }
 
-    /// Reads all of the history, in no order: table, key, value.
+    /// Calls `visit` with the table, key and value of every history row, in no particular order.
     pub(crate) fn read_history(
         &mut self,
         mut visit: impl FnMut(u8, &[u8], &[u8]) -> Result<(), StoreError>,
@@ -167,7 +170,7 @@ impl Trees {
         })
     }
 
-    /// The value of a row of the history.
+    /// Returns the value of a history row.
     pub(super) fn history_value(
         &self,
         table: u8,
@@ -179,7 +182,7 @@ impl Trees {
             .transpose()
     }
 
-    /// The first row of the history after this key.
+    /// Returns the first history row after the key `after`.
     pub(super) fn next_history_row(
         &self,
         table: u8,

@@ -1,4 +1,5 @@
-//! Who may log in with a password: users as clients, admins at the admin page.
+//! Accounts with a password: users, who log in as clients, and admins, who log in to the admin
+//! page.
 
 use std::fmt;
 
@@ -11,14 +12,14 @@ use crate::{
     error::StoreError,
 };
 
-/// One who may log in.
+/// A user or admin account.
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
-    /// The name that is typed, and the user's id.
+    /// The login name, which is also the user's id.
     pub name: String,
     /// The password's argon2id hash in PHC form. `Debug` does not print it.
     pub password_hash: String,
-    /// When it was made, unix milliseconds.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: u64,
 }
 
@@ -32,7 +33,7 @@ impl fmt::Debug for User {
     }
 }
 
-/// Users and admins are lists of their own: nobody is in one for being in the other.
+/// Stores an account in the table `kind`. Users and admins are independent tables.
 pub(crate) fn put(trees: &mut Trees, kind: TableKind, user: &User) {
     trees.put(kind, user.name.as_bytes(), &encode(user));
 }

@@ -1,19 +1,20 @@
-//! The one thread that writes to sled.
+//! The only thread that writes to sled.
 //!
-//! sled 0.34.7 can stand still for good when it gives room back. A segment of its log that gets free at the
-//! end of the file is cut off by a job for its workers. Whoever makes the file longer after that waits
-//! for this job with a lock held, and each worker that has written something wants that lock: if all of
-//! them wait for it, nobody cuts.
+//! sled 0.34.7 can deadlock when it frees space. A log segment that becomes free at the end of the
+//! file is truncated by a job on sled's worker pool. A thread that then extends the file waits for
+//! that job while holding a lock, which every worker needs after a write. If all workers wait for
+//! the lock, none runs the truncation.
 //!
-//! Jobs are taken in order, and one segment always stays free, so there is a whole segment to fill between
-//! the cut and the wait for it. A flush returns when a worker has taken what was written last; by then one
-//! has taken the cut as well, and that needs no lock. So sled never stands still if it is flushed before a
-//! segment is full. Hence: one writer, few writes between two flushes, a pause in which what was flushed
-//! is booked, and none of sled's own writing in the background.
+//! Jobs run in order, and one segment always stays free, so a whole segment must fill between
+//! queueing the truncation and waiting for it. A flush returns once a worker has taken the last
+//! write; by then one has also taken the truncation, which needs no lock. sled therefore never
+//! deadlocks if it is flushed before a segment fills. Hence the rules: a single writer, few writes
+//! between flushes, a pause for sled's accounting after each flush, and no background flushing by
+//! sled.
 //!
-//! The writes between two flushes come to some 80 KiB as a rule; a segment has 512. If each of them made sled
-//! write all pages anew that it can, they would fill five segments. Each full one occupies one of the seven
-//! workers, so that even then one is left to cut.
+//! The writes between two flushes usually total about 80 KiB, and a segment holds 512 KiB. If each
+//! write made sled rewrite every page that it can, they would fill five segments. Each full segment
+//! occupies one of the seven workers, so even then one is left for the truncation.
 
 use std::fs::File;
 use std::io;
@@ -32,46 +33,48 @@ use crate::{
     journal::syncer::{SyncedFile, Syncer},
 };
 
-/// Between two flushes.
+/// Minimum time between two flushes, in which sled accounts for the previous one.
 const MIN_FLUSH_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Writes and their bytes that may be made without a flush. sled also writes some of what is beside a row.
+/// Maximum writes between two flushes; their bytes are limited too. sled also rewrites some data
+/// next to each row.
 const MAX_WRITES_PER_FLUSH: usize = 16;
 const MAX_BYTES_PER_FLUSH: usize = 32 << 10;
 
-/// How often each row that was written is read: see [`super::persisted`]. What was written is not kept in
-/// memory a second time.
+/// Number of times each written row is read back, so that sled evicts it instead of caching a
+/// second copy; see [`super::persisted`].
 const CACHE_EVICTION_READS: usize = 16;
 
-/// Tasks that may share a flush.
+/// Maximum tasks that share one flush.
 const MAX_TASKS_PER_GROUP: usize = 64;
 
-/// How often an idle thread says that it is there.
+/// Interval of heartbeats while the thread is idle.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Says that what was asked for is kept, or why not.
+/// Called once a write is persisted, or has failed.
 pub(crate) type CommitCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// What the thread is given. Done in order.
+/// A task for the writer thread. Tasks run in order.
 pub(crate) enum WriterTask {
     Write(Vec<ChunkWrite>),
-    /// All before it is kept: whoever waits is told.
+    /// Runs the callbacks once all earlier tasks are persisted.
     Notify(Vec<CommitCallback>),
-    /// All is there: the store has its format from now on.
+    /// Writes the format version, which marks the store as initialized.
     WriteFormat,
 }
 
-/// Who gives the thread its tasks.
+/// Handle to the writer thread.
 pub(crate) struct SledWriter {
     tasks: Sender<WriterTask>,
-    /// Tasks that are not kept yet.
+    /// Number of submitted tasks that are not persisted yet.
     pending: Arc<AtomicUsize>,
     thread: JoinHandle<()>,
     health: Arc<StorageHealth>,
 }
 
 impl SledWriter {
-    /// `rows` is the tree of runs, `log` the file that sled writes to.
+    /// Spawns the writer thread. `rows` is the tree of chunks, and `log` the file that sled writes
+    /// to.
     pub(crate) fn start(
         db: Db,
         rows: Tree,
@@ -99,7 +102,8 @@ impl SledWriter {
             };
             if let Err(error) = catch_panic(work) {
                 thread_health.fail(&error.reason());
-                // sled may block for ever in its drop after a failure; the process is about to end.
+                // After a failure, dropping sled may block forever. The process is about to exit
+                // anyway.
                 std::mem::forget(sled);
             }
         })?;
@@ -111,25 +115,26 @@ impl SledWriter {
         })
     }
 
-    /// If the thread is gone the store has failed, and whoever waits is told by that.
+    /// Queues a task. If the thread is gone the store has failed, and callers learn of it through
+    /// the store's health.
     pub(crate) fn submit(&self, task: WriterTask) {
         self.pending.fetch_add(1, SeqCst);
         let _ = self.tasks.send(task);
     }
 
-    /// Whether there is anything that is not kept yet.
+    /// Returns whether any task is not persisted yet.
     pub(crate) fn is_busy(&self) -> bool {
         self.pending.load(SeqCst) > 0
     }
 
-    /// Waits until sled is closed.
+    /// Stops the thread and waits until sled is closed.
     pub(crate) fn close(self) -> Result<(), StoreError> {
         drop(self.tasks);
         while !self.thread.is_finished() {
             self.health.heartbeat();
             std::thread::sleep(Duration::from_micros(100));
         }
-        // Its panics are caught.
+        // The thread catches its own panics.
         let _ = self.thread.join();
         self.health.check()
     }
@@ -179,11 +184,12 @@ fn run(
 
 struct SledHandle {
     rows: Tree,
-    /// Since the last flush.
+    /// Number of writes since the last flush.
     writes: usize,
     bytes: usize,
     flushed_at: Instant,
-    /// Last, so that it is dropped after the tree: the drop flushes and frees sled's lock.
+    /// Declared last, so that it is dropped after the tree: its drop flushes and releases sled's
+    /// lock.
     db: Db,
 }
 
@@ -211,8 +217,8 @@ impl SledHandle {
         meta::put_format(&self.db)
     }
 
-    /// Makes everything written so far survive the death of the process. Never by `flush_async`, which
-    /// deadlocks in this version of sled.
+    /// Makes all writes so far survive a process crash. Never uses `flush_async`, which deadlocks
+    /// in this version of sled.
     fn flush(&mut self) -> Result<(), StoreError> {
         if std::mem::take(&mut self.writes) > 0 {
             self.bytes = 0;
@@ -231,8 +237,8 @@ mod tests {
     use super::*;
     use crate::embedded::row_chunks::ChunkKey;
 
-    /// Values of so many bytes are written and removed without the rest of the store, so nothing but the rule keeps
-    /// sled from standing still; threads that do nothing take its workers their cores.
+    /// Repeatedly writes and removes values of `bytes` bytes through the writer alone, so that only
+    /// its flush rules prevent the deadlock. Spinning threads starve sled's workers of CPU.
     fn churn(chunks: u32, bytes: usize, rounds: u32) {
         let dir = tempfile::tempdir().unwrap();
         let config = sled::Config::new().path(dir.path()).flush_every_ms(None);
@@ -264,7 +270,8 @@ mod tests {
                     writer.submit(WriterTask::Notify(vec![callback]));
                     let minute = Duration::from_secs(60);
                     let outcome = rx.recv_timeout(minute).or_else(|_| {
-                        // The disk itself may hang. Once it has written something through, sled has to get on.
+                        // The disk itself may be stalled. Once an fsync has completed, sled must
+                        // make progress.
                         let probe = File::create(dir.path().join("probe")).unwrap();
                         probe.sync_all().unwrap();
                         rx.recv_timeout(minute)
@@ -284,7 +291,7 @@ mod tests {
         churn(10_000, 60, 1);
     }
 
-    /// As many runs as hold a million sessions.
+    /// Uses as many chunks as a million sessions take.
     #[test]
     #[ignore = "takes an hour"]
     fn sled_does_not_deadlock_under_prolonged_churn() {

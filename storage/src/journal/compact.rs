@@ -1,5 +1,5 @@
-//! Tidying up: what still counts of the oldest file is written anew behind all else, then the file
-//! goes.
+//! Compaction: appends the live rows of the oldest segment to the journal, then deletes that
+//! segment.
 
 use std::io;
 
@@ -7,22 +7,23 @@ use super::record;
 use super::scan::{ScanResult, SegmentScanner};
 use super::{Journal, JournalIndex, MAX_SEGMENT_BYTES};
 
-/// Bytes that one step reads at least: about a millisecond.
+/// Minimum bytes that one compaction step reads, which takes about a millisecond.
 const MIN_STEP_BYTES: u64 = MAX_SEGMENT_BYTES / 32;
 
-/// Bytes that may be there beside twice of what counts.
+/// Bytes allowed on top of twice the live data before compaction starts.
 const GARBAGE_SLACK_BYTES: u64 = 2 * MAX_SEGMENT_BYTES;
 
-/// The oldest file, while it is read again.
+/// Progress of compacting the oldest segment.
 pub(super) struct Compaction {
     scan: SegmentScanner,
-    /// Damage in it is known, and passed over.
+    /// Whether corrupt records are skipped instead of failing.
     skips_corruption: bool,
 }
 
 impl<R: JournalIndex> Journal<R> {
-    /// Tidies up a little, if there is anything to tidy; says whether there may be more. It reads twice
-    /// as much as was written meanwhile, so that files cannot grow faster than they go.
+    /// Runs one compaction step if needed. Returns whether there may be more to do.
+    ///
+    /// A step reads twice as much as was written since the last one, so compaction outpaces growth.
     pub(crate) fn compact(&mut self) -> io::Result<bool> {
         let max_bytes = MIN_STEP_BYTES.max(2 * std::mem::take(&mut self.written_since_compaction));
         let compaction = match self.compaction.take() {
@@ -40,7 +41,7 @@ impl<R: JournalIndex> Journal<R> {
         !self.sealed.is_empty() && self.length() > 2 * self.index.live_bytes + GARBAGE_SLACK_BYTES
     }
 
-    /// Writes anew all that counts of the files that are complete, passing over what is damaged.
+    /// Compacts all sealed segments, skipping corrupt records.
     pub(super) fn compact_all(&mut self, on_progress: &dyn Fn()) -> io::Result<()> {
         for _ in 0..self.sealed.len() {
             let mut compaction = self.start_compaction(true)?;
@@ -100,7 +101,7 @@ impl<R: JournalIndex> Journal<R> {
         Ok(None)
     }
 
-    /// The oldest file goes once all is synced that was written so far.
+    /// Deletes the oldest segment once everything written so far is synced.
     fn drop_oldest(&mut self) -> io::Result<()> {
         self.flush()?;
         if let Some(oldest) = self.sealed.pop_front() {
@@ -109,7 +110,7 @@ impl<R: JournalIndex> Journal<R> {
         Ok(())
     }
 
-    /// What was whole when it was written or opened is not any more.
+    /// Returns the error for a segment that became corrupt after it was written or loaded.
     fn corruption_error(&self) -> io::Error {
         let oldest = self.sealed.front().map(|oldest| self.path(oldest.number));
         io::Error::other(format!(

@@ -1,27 +1,29 @@
-//! Index of the history: in memory is only where a value stands, as whoever owns the history holds
-//! the values themselves, and asks for them at a start alone.
+//! Index of the history journal.
+//!
+//! Only value positions are held in memory: the history's owner caches the values itself, and reads
+//! them only at startup.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use super::{JournalIndex, Position, RowWrite};
 
-/// The number of the table of entries, on the disk too. Its keys have nine bytes.
+/// On-disk id of the table of entries, whose keys have nine bytes.
 pub(crate) const ENTRIES_TABLE: u8 = 6;
-/// That of what goes with them.
+/// On-disk id of the table of log state.
 pub(crate) const STATE_TABLE: u8 = 7;
 
-/// The key of an entry.
+/// Key of an entry: slot and big-endian sequence number.
 pub(crate) type EntryKey = [u8; 9];
 
-/// Where a value stands, and how long it is.
+/// Position and length of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValueLocation {
     pub(crate) position: Position,
     pub(crate) length: u32,
 }
 
-/// Both tables.
+/// Value locations of both history tables.
 #[derive(Default)]
 pub(crate) struct HistoryIndex {
     entries: BTreeMap<EntryKey, ValueLocation>,
@@ -29,7 +31,7 @@ pub(crate) struct HistoryIndex {
 }
 
 impl HistoryIndex {
-    /// The value of a row.
+    /// Returns the location of a row's value.
     pub(crate) fn get(&self, table: u8, key: &[u8]) -> Option<ValueLocation> {
         match table {
             ENTRIES_TABLE => self.entries.get(key).copied(),
@@ -37,7 +39,7 @@ impl HistoryIndex {
         }
     }
 
-    /// The first row of a table after this key.
+    /// Returns the first row of a table after the key `after`.
     pub(crate) fn next(&self, table: u8, after: Option<&[u8]>) -> Option<(&[u8], ValueLocation)> {
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
         match table {

@@ -1,9 +1,9 @@
-//! Opens a journal that is there: reads all its files, oldest first, and goes on in a new one.
+//! Opens an existing journal by replaying its segments, oldest first.
 //!
-//! A process that is killed leaves at most a record that is cut short at the very end. It was promised
-//! to nobody, and goes. A power cut takes what was not synced yet, which is in one of the last two files
-//! unless the disk was very slow; from the first flaw on, all that is behind it goes too, so that what
-//! is left is how the rows were at some moment. Anything else is damage.
+//! A process crash leaves at most one torn record at the very end. It was never acknowledged, and
+//! is truncated. A power loss drops unsynced data, which is in the last two segments unless the
+//! disk was very slow. Everything from the first bad record on is then truncated, so that the
+//! remainder is a consistent earlier state. Anything else is corruption.
 
 use std::collections::VecDeque;
 use std::fs::{self, OpenOptions};
@@ -18,24 +18,24 @@ use super::{Journal, JournalIndex, Segment, SizedIndex, create_segment, path};
 use crate::error::StoreError;
 use crate::files::{create_private_dir, sync_parent_dir};
 
-/// The last files, which a power cut may have left unfinished.
+/// Number of trailing segments that a power loss may have left incomplete.
 const MAX_UNSYNCED_SEGMENTS: usize = 2;
 
-/// What is lived with.
+/// The kind of damage that replay tolerates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryMode {
-    /// A record that is cut short at the end.
+    /// A torn record at the end of the last segment.
     ProcessCrash,
-    /// An end that never came to the disk.
+    /// An unsynced tail in the last segments.
     PowerLoss,
-    /// Anything: what can be read is taken, and written anew.
+    /// Any corruption: readable records are recovered and rewritten.
     Salvage,
 }
 
-/// Why a journal was not opened.
+/// Error loading a journal or table.
 #[derive(Debug)]
 pub(crate) enum LoadError {
-    /// It is not as it was written; says how.
+    /// The data is corrupt, with a description.
     Corrupt(String),
     Io(io::Error),
 }
@@ -55,18 +55,18 @@ impl From<io::Error> for LoadError {
     }
 }
 
-/// A journal whose files are being read.
+/// State of a journal while its segments are replayed.
 struct Replay<'a, R> {
     dir: &'a Path,
     index: SizedIndex<R>,
     segments: VecDeque<Segment>,
     mode: RecoveryMode,
-    /// Called now and then as long as it gets on.
+    /// Called periodically as replay advances.
     on_progress: &'a dyn Fn(),
 }
 
 impl<R: JournalIndex> Journal<R> {
-    /// Opens the journal in `folder`. `moves` is called now and then as long as it gets on.
+    /// Opens the journal in `dir`. Calls `on_progress` as replay advances.
     pub(crate) fn open(
         dir: &Path,
         rows: R,
@@ -94,7 +94,7 @@ impl<R: JournalIndex> Journal<R> {
             ..
         } = replay;
         let next = numbers.last().map_or(1, |last| last + 1);
-        // What was passed over stays in its file, so all that is left is written anew behind it.
+        // Skipped corruption stays in its segment, so all live rows are rewritten into a new one.
         let last = match has_corruption {
             true => None,
             false => segments.pop_back(),
@@ -102,7 +102,7 @@ impl<R: JournalIndex> Journal<R> {
         let (last, file) = match last {
             Some(last) => (last, open_for_append(&path(dir, last.number))?),
             None => {
-                // The folder itself may be what is missing.
+                // The directory itself may be missing.
                 create_private_dir(dir)?;
                 syncer.sync_parent(dir);
                 create_segment(dir, next, &syncer)?
@@ -117,7 +117,7 @@ impl<R: JournalIndex> Journal<R> {
 }
 
 impl<R: JournalIndex> Journal<R> {
-    /// Reads all rows that count, in no order: their table, key and value.
+    /// Calls the closure with the table, key and value of every live row, in no particular order.
     pub(crate) fn for_each_live<E: From<io::Error>>(
         &mut self,
         mut visit: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
@@ -148,7 +148,7 @@ impl<R: JournalIndex> Journal<R> {
 }
 
 impl<R: JournalIndex> Replay<'_, R> {
-    /// Reads these files. Says whether some of what they held was passed over.
+    /// Replays these segments. Returns whether any corruption was skipped.
     fn replay_all(&mut self, numbers: &[u32]) -> Result<bool, LoadError> {
         let mut has_corruption = numbers.is_empty();
         for (index, number) in numbers.iter().enumerate() {
@@ -177,7 +177,7 @@ impl<R: JournalIndex> Replay<'_, R> {
         Ok(has_corruption)
     }
 
-    /// Applies what a file holds. Says what stands there that is no record, and where.
+    /// Replays one segment. Returns the first problem in it and its offset, if any.
     fn replay_segment(&mut self, number: u32) -> io::Result<Option<(ScanResult, u64)>> {
         let path = path(self.dir, number);
         let length = fs::metadata(&path)?.len();
@@ -214,12 +214,12 @@ impl<R: JournalIndex> Replay<'_, R> {
         }
     }
 
-    /// Cuts the first of these files there, and removes the others.
+    /// Truncates the first of these segments at offset `at`, and removes the others.
     fn truncate(&mut self, numbers: &[u32], at: u64) -> io::Result<()> {
         let Some((first, others)) = numbers.split_first() else {
             return Ok(());
         };
-        // The last one first: what is left has no gap at any moment.
+        // Remove the last one first, so that a crash never leaves a gap.
         for number in others.iter().rev() {
             fs::remove_file(path(self.dir, *number))?;
         }
@@ -238,13 +238,12 @@ impl<R: JournalIndex> Replay<'_, R> {
     }
 }
 
-/// Opens a file to write behind what it holds.
 fn open_for_append(path: &Path) -> io::Result<Arc<SyncedFile>> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     Ok(SyncedFile::new(file))
 }
 
-/// The numbers of the files in a folder, in their order.
+/// Returns the sorted numbers of the segments in `dir`.
 fn numbers(dir: &Path) -> Result<Vec<u32>, LoadError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -1,50 +1,51 @@
-//! PURE: what the files of a journal are made of.
+//! PURE: the journal's record format.
 //!
-//! A file begins with [`MAGIC`]; records follow. A record is the length of its body (4 bytes,
-//! big-endian), the CRC-32 of that length and the body (4 bytes), and the body: writes that are kept
-//! all together or not at all. A write is its table (1 byte), the lengths of key (2 bytes) and value
-//! (4 bytes, [`REMOVED`] where the row is removed), the key, the value.
+//! A segment starts with [`MAGIC`], followed by records. A record consists of the length of its
+//! body (4 bytes, big-endian), the CRC-32 of that length and the body (4 bytes), and the body: a
+//! list of writes that are applied atomically. A write consists of its table id (1 byte), the key
+//! length (2 bytes), the value length (4 bytes, [`TOMBSTONE_LEN`] for a deletion), the key and the
+//! value.
 
 use crate::codec::MAX_VALUE_BYTES;
 
-/// Begins every file, so that one of something else is not taken for a journal's.
+/// First bytes of every segment, which identify the file type.
 pub(crate) const MAGIC: &[u8; 8] = b"tdjrnl1\n";
 
-/// Length and checksum before the body of a record.
+/// Size of a record's length and checksum.
 pub(crate) const HEADER_LEN: usize = 8;
 
-/// What a write costs besides its key and value.
+/// Size of a write's table id and two lengths.
 const WRITE_HEADER_LEN: usize = 7;
 
-/// Stands for the length of the value of a row that is removed.
+/// Value length that marks a deletion.
 const TOMBSTONE_LEN: u32 = u32::MAX;
 
-/// Keys are shorter: their length has two bytes.
+/// Maximum key length, which must fit in two bytes.
 const MAX_KEY_BYTES: usize = u16::MAX as usize;
 
-/// One change of one row.
+/// A write or deletion of one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RowWrite<'a> {
-    /// The number of its table.
+    /// The table's id.
     pub(crate) table: u8,
     pub(crate) key: &'a [u8],
-    /// What the row is from now on; none: it is removed.
+    /// The new value, or `None` to delete the row.
     pub(crate) value: Option<&'a [u8]>,
 }
 
-/// Bytes that a row takes on the disk.
+/// Returns the on-disk size of a write with these key and value lengths.
 pub(crate) fn encoded_len(key: usize, value: usize) -> u64 {
     (WRITE_HEADER_LEN + key + value) as u64
 }
 
-/// Begins a record behind what there is; says where.
+/// Starts a record at the end of `to`. Returns its offset.
 pub(crate) fn begin(to: &mut Vec<u8>) -> usize {
     let start = to.len();
     to.extend_from_slice(&[0; HEADER_LEN]);
     start
 }
 
-/// Adds a write to the record that was begun; says where its value stands.
+/// Appends a write to the current record. Returns the offset of its value.
 pub(crate) fn put(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
     debug_assert!(
         write.key.len() <= MAX_KEY_BYTES
@@ -63,7 +64,7 @@ pub(crate) fn put(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
     at
 }
 
-/// Ends the record that was begun at `start`. One without any write is none.
+/// Completes the record that starts at `start`. An empty record is removed.
 pub(crate) fn end(to: &mut Vec<u8>, start: usize) {
     if to.len() == start + HEADER_LEN {
         to.truncate(start);
@@ -75,13 +76,13 @@ pub(crate) fn end(to: &mut Vec<u8>, start: usize) {
     to[start + 4..start + HEADER_LEN].copy_from_slice(&sum);
 }
 
-/// The length of the body that follows a head.
+/// Returns the body length from a record's header.
 pub(crate) fn body_length(header: [u8; HEADER_LEN]) -> usize {
     let [a, b, c, d, ..] = header;
     u32::from_be_bytes([a, b, c, d]) as usize
 }
 
-/// Whether this body is what was written behind its head.
+/// Returns whether `body` matches the checksum in `header`.
 pub(crate) fn is_checksum_valid(header: [u8; HEADER_LEN], body: &[u8]) -> bool {
     let [a, b, c, d, sum @ ..] = header;
     checksum([a, b, c, d], body) == u32::from_be_bytes(sum)
@@ -94,8 +95,8 @@ fn checksum(length: [u8; 4], body: &[u8]) -> u32 {
     sum.finalize()
 }
 
-/// The writes of a body that is whole, each with the place of its value in the body. It ends early
-/// where no write can be made out, which only a program with a fault writes.
+/// Iterator over the writes in a verified record body, each with the offset of its value. It stops
+/// at a malformed write, which only a bug can produce.
 pub(crate) struct WriteIter<'a> {
     body: &'a [u8],
     at: usize,
@@ -169,8 +170,8 @@ mod tests {
             }
         }
 
-        /// A file with faults, as it is read at the start: no length in it takes memory that the file does
-        /// not fill.
+        /// Scanning a corrupt segment never allocates much more than the file's size, whatever
+        /// lengths it claims.
         #[test]
         fn scanning_corrupt_file_uses_bounded_memory(
             bytes in mutated(vec((any::<u8>(), vec(any::<u8>(), 0..9)), 1..20).prop_map(|rows| {

@@ -1,4 +1,4 @@
-//! Reads a file of a journal from its begin to its end, a record at a time.
+//! Reads a journal segment sequentially, one record at a time.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -7,33 +7,32 @@ use std::path::Path;
 use super::Position;
 use super::record::{HEADER_LEN, MAGIC, RowWrite, WriteIter, body_length, is_checksum_valid};
 
-/// Read at once.
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// What stands at a place in a file.
+/// The outcome of reading at the current offset.
 pub(crate) enum ScanResult {
-    /// A record; its body can be had from the scan.
+    /// A valid record, whose writes the scanner can return.
     Record,
     /// The end of the file.
     End,
-    /// The begin of a record that the file does not hold all of: its writer was stopped amid it.
+    /// A torn record: the file ends before the record does.
     Truncated,
-    /// Something else.
+    /// Bytes that are not a valid record.
     Corrupt,
 }
 
 pub(crate) struct SegmentScanner {
     file: BufReader<File>,
-    /// Bytes of the file, as it was opened.
+    /// Size of the file when it was opened.
     length: u64,
-    /// Where the record begins that was found last, and where the next one does.
+    /// Offset of the current record. `record_end` is the offset of the next one.
     record_start: u64,
     record_end: u64,
     body: Vec<u8>,
 }
 
 impl SegmentScanner {
-    /// `None` if the file does not begin as it should.
+    /// Opens a segment. Returns `None` if it lacks the magic bytes.
     pub(crate) fn open(path: &Path) -> io::Result<Option<Self>> {
         let file = File::open(path)?;
         let length = file.metadata()?.len();
@@ -53,7 +52,7 @@ impl SegmentScanner {
         }))
     }
 
-    /// Goes on to the next record. After anything but a record it stays where it is.
+    /// Advances to the next record. On any other result the position is unchanged.
     pub(crate) fn next(&mut self) -> io::Result<ScanResult> {
         self.record_start = self.record_end;
         let remaining = self.length - self.record_end;
@@ -78,13 +77,13 @@ impl SegmentScanner {
         Ok(ScanResult::Record)
     }
 
-    /// Passes over what is damaged, as far as its length can be believed.
+    /// Skips a corrupt record, trusting its length field.
     pub(crate) fn skip(&mut self) {
         self.record_end += (HEADER_LEN + self.body.len()) as u64;
     }
 
-    /// The writes of the record that was found last, with the places of their values. `file` is the
-    /// number of the file.
+    /// Returns the writes of the current record with the positions of their values. `file` is the
+    /// segment's number.
     pub(crate) fn writes(&self, segment: u32) -> impl Iterator<Item = (RowWrite<'_>, Position)> {
         let body_at = self.record_start as u32 + HEADER_LEN as u32;
         let writes = WriteIter::new(&self.body);
@@ -94,7 +93,7 @@ impl SegmentScanner {
         })
     }
 
-    /// Where what was found last begins.
+    /// Returns the offset of the current record.
     pub(crate) fn record_start(&self) -> u64 {
         self.record_start
     }

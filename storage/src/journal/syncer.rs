@@ -1,6 +1,6 @@
-//! The syncer: a thread that takes what was written to the disk itself, every quarter of a second,
-//! behind the storage thread's back. So a power cut can take that much, and a slow disk holds up
-//! nobody who writes.
+//! Background thread that fsyncs written files every 250 ms.
+//!
+//! A power loss can therefore lose that much data, but a slow disk never blocks writers.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,29 +14,28 @@ use std::time::{Duration, Instant};
 
 use crate::{files::sync_parent_dir, health::StorageHealth};
 
-/// What a power cut can take.
+/// Interval between syncs, which bounds the data lost in a power loss.
 const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A file that is written to, and synced elsewhere.
+/// A file that one thread writes and the syncer thread syncs.
 pub(crate) struct SyncedFile {
     file: File,
-    /// The syncer was told since it last began to sync the file.
+    /// Whether a sync has been requested since the last one started.
     is_sync_queued: AtomicBool,
 }
 
 enum SyncTask {
     Sync(Arc<SyncedFile>),
-    /// The names in this file's folder.
+    /// Syncs the directory that contains this path.
     SyncParentDir(PathBuf),
     Remove(PathBuf),
 }
 
-/// Who is told what to sync; clones tell the same thread. What is told in some order is done in that
-/// order.
+/// Handle to the syncer thread; clones share it. Tasks run in the order submitted.
 #[derive(Clone)]
 pub(crate) struct Syncer(Sender<SyncTask>);
 
-/// Ends the thread when it is waited for, once every [`Syncer`] is gone.
+/// Join handle of the syncer thread, which exits once every [`Syncer`] is dropped.
 pub(crate) struct SyncThread(JoinHandle<io::Result<()>>);
 
 impl SyncedFile {
@@ -58,7 +57,7 @@ impl SyncedFile {
 }
 
 impl Syncer {
-    /// Starts the thread. What it cannot sync fails the store: nobody could say what of it is there.
+    /// Spawns the thread. A failed sync fails the store, because the state on disk is then unknown.
     pub(crate) fn start(health: Arc<StorageHealth>) -> io::Result<(Self, SyncThread)> {
         let (tasks, queue) = channel();
         let thread = Builder::new().name("tidings-store-sync".to_owned());
@@ -68,31 +67,31 @@ impl Syncer {
         Ok((Self(tasks), SyncThread(thread)))
     }
 
-    /// Has what was written to a file synced.
+    /// Requests a sync of a file's data.
     pub(crate) fn sync(&self, file: &Arc<SyncedFile>) {
         if !file.is_sync_queued.swap(true, SeqCst) {
             self.submit(SyncTask::Sync(file.clone()));
         }
     }
 
-    /// Has it synced that a file is there.
+    /// Requests a sync of the directory that contains `path`.
     pub(crate) fn sync_parent(&self, path: &Path) {
         self.submit(SyncTask::SyncParentDir(path.to_owned()));
     }
 
-    /// Has a file removed once all is synced that was told before.
+    /// Requests the removal of a file after all earlier syncs.
     pub(crate) fn remove(&self, path: PathBuf) {
         self.submit(SyncTask::Remove(path));
     }
 
-    /// Its thread ends early only when it failed, and then the store has, too.
+    /// Queues a task. The thread exits early only on a failure, which has already failed the store.
     fn submit(&self, task: SyncTask) {
         let _ = self.0.send(task);
     }
 }
 
 impl SyncThread {
-    /// Waits until all is done that was told.
+    /// Waits until all tasks are done and the thread has exited.
     pub(crate) fn join(self) -> io::Result<()> {
         let ended = self.0.join();
         ended.unwrap_or_else(|_| Err(io::Error::other("the syncing thread panicked")))
@@ -103,7 +102,7 @@ fn run(queue: &Receiver<SyncTask>) -> io::Result<()> {
     let mut due = Instant::now();
     while let Ok(first) = queue.recv() {
         let mut tasks = vec![first];
-        // At the end nobody is waited for.
+        // Once all senders are dropped, this returns without waiting for the interval.
         while let Ok(task) = queue.recv_timeout(due.saturating_duration_since(Instant::now())) {
             tasks.push(task);
         }
@@ -116,14 +115,14 @@ fn run(queue: &Receiver<SyncTask>) -> io::Result<()> {
 fn execute(task: SyncTask) -> io::Result<()> {
     match task {
         SyncTask::Sync(file) => {
-            // Before the sync: what is written from now on is told again.
+            // Cleared before the sync, so that later writes request another one.
             file.is_sync_queued.store(false, SeqCst);
             file.file.sync_data()
         }
         SyncTask::SyncParentDir(path) => sync_parent_dir(&path),
         SyncTask::Remove(path) => {
             fs::remove_file(&path)?;
-            // Before the next one goes: what removes a row must not be gone before the row is.
+            // Sync before the next removal: a tombstone must not disappear before its row.
             sync_parent_dir(&path)
         }
     }

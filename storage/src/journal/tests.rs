@@ -1,4 +1,4 @@
-//! A journal beside a plain map; and whatever a kill, a power cut or a bad disk leaves of its files.
+//! Model-based tests of the journal, and tests of recovery from crashes, power loss and corruption.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ use crate::health::StorageHealth;
 
 type Map = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
-/// One record: keys and what they are from then on.
+/// The writes of one record: table, key and new value.
 type Change = Vec<(u8, u8, Option<Vec<u8>>)>;
 
 fn change() -> impl Strategy<Value = Change> {
@@ -30,7 +30,7 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 fn key(key: u8) -> Vec<u8> {
-    // As long as that of an entry.
+    // Padded to the length of an entry key.
     [vec![0; 8], vec![key]].concat()
 }
 
@@ -55,7 +55,7 @@ fn apply(map: &mut Map, change: &Change) {
     }
 }
 
-/// All rows, as they stand in the files.
+/// Returns all live rows, read from the segment files.
 fn rows<R: JournalIndex>(journal: &mut Journal<R>) -> Map {
     let mut found = Map::new();
     let each = |table, key: &[u8], value: &[u8]| {
@@ -66,7 +66,7 @@ fn rows<R: JournalIndex>(journal: &mut Journal<R>) -> Map {
     found
 }
 
-/// A journal, and the thread that is behind it.
+/// A journal with its syncer thread.
 struct TestJournal<R>(Journal<R>, SyncThread);
 
 impl<R: JournalIndex> TestJournal<R> {
@@ -75,7 +75,7 @@ impl<R: JournalIndex> TestJournal<R> {
         Ok(Self(make(syncer)?, syncing))
     }
 
-    /// Waits until all is on the disk, and what was to be removed is gone.
+    /// Flushes, and waits until all syncs and removals are done.
     fn close(mut self) {
         self.0.flush().unwrap();
         drop(self.0);
@@ -112,7 +112,7 @@ fn open(dir: &Path, mode: RecoveryMode) -> Result<TestJournal<HistoryIndex>, Loa
     })
 }
 
-/// The files, oldest first.
+/// Returns the segment files, oldest first.
 fn files(dir: &Path) -> Vec<std::path::PathBuf> {
     let files = fs::read_dir(dir.join("j")).unwrap();
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
@@ -146,7 +146,7 @@ proptest! {
         }
     }
 
-    /// Whatever of the last write comes to the disk: each record is there whole, or not at all.
+    /// Wherever the last segment is truncated, each record is either complete or absent.
     #[test]
     fn crash_leaves_a_prefix_of_records(
         changes in vec(change(), 1..30),
@@ -161,7 +161,7 @@ proptest! {
         assert_eq!(rows(&mut open(dir.path(), RecoveryMode::ProcessCrash).unwrap()), found);
     }
 
-    /// What a power cut leaves of the last two files is some earlier state, too.
+    /// Zeroing a tail of one of the last two segments leaves an earlier consistent state.
     #[test]
     fn power_loss_drops_only_the_tail(
         changes in vec(change(), 30..80),
@@ -184,7 +184,7 @@ fn truncate(path: &Path, length: u64) {
     file.set_len(length).unwrap();
 }
 
-/// A journal that these changes were written to, and its rows after each of them.
+/// Writes `changes` to a new journal. Also returns the expected rows after each change.
 fn journal_with(changes: &[Change]) -> (tempfile::TempDir, TestJournal<HistoryIndex>, Vec<Map>) {
     let (dir, mut journal) = new_journal();
     let mut states = vec![Map::new()];
@@ -198,7 +198,7 @@ fn journal_with(changes: &[Change]) -> (tempfile::TempDir, TestJournal<HistoryIn
     (dir, journal, states)
 }
 
-/// A journal with rows that last from its begin on, among many that do not.
+/// Returns a journal with a few long-lived rows at its start, followed by many overwritten ones.
 fn journal_with_garbage() -> (tempfile::TempDir, TestJournal<HistoryIndex>, Map) {
     let changes = (0..400_u32).map(|round| {
         let key = if round < 5 { 50 + round } else { round % 5 };
@@ -222,7 +222,7 @@ fn compaction_removes_mostly_dead_segments() {
         "{}",
         journal.length()
     );
-    // What removes a row goes no earlier than the row.
+    // A tombstone must not be compacted away before its row.
     let removes = vec![(ENTRIES_TABLE, 50, None)];
     commit(&mut journal, &removes);
     apply(&mut map, &removes);
@@ -246,7 +246,7 @@ fn corruption_is_reported_and_salvaged() {
     let (dir, journal, map) = journal_with_garbage();
     journal.close();
     let all = files(dir.path());
-    // Amid the first row that lasts.
+    // Corrupt the first long-lived row.
     let mut bytes = fs::read(&all[0]).unwrap();
     bytes[40] ^= 1;
     fs::write(&all[0], bytes).unwrap();

@@ -1,4 +1,4 @@
-//! Changes of a collection, in order, from a place on.
+//! Reads a collection's change stream in order, from a resume point.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -14,32 +14,33 @@ use super::{
     ResumePoint, WatchSpec, filter, primary, to_json, with_timeout,
 };
 
-/// How long the server waits for a change before it says that there is none.
+/// Time that the server waits for a change before it returns an empty batch.
 const MAX_AWAIT_TIME: Duration = Duration::from_millis(500);
 
-/// The changes after a token are not there any more, it is none of this server's, or the next one is
-/// larger than MongoDB can tell: it would be so for ever.
+/// Permanent errors: the changes after the token are gone, the token is from another deployment, or
+/// the next change exceeds MongoDB's size limit.
 const HISTORY_LOST_CODES: [i32; 5] = [136, 260, 280, 286, 10334];
 
-/// The server cannot tell of changes: it is no replica set.
+/// Error code of a standalone server, which has no change streams.
 const NO_REPLICA_SET_CODE: i32 = 40573;
 
-/// The stream does not have the token's own change.
+/// Error code for a resume token whose own change is not in the stream.
 const TOKEN_NOT_FOUND_CODE: i32 = 280;
 
 /// Changes in one response. While a backlog is read, the position advances after each.
 const BATCH_SIZE: u32 = 1000;
 
-/// With the default timeout, a retry waits for about three minutes at most.
+/// Caps the exponential backoff of the timeout. With the default timeout, a retry waits for about
+/// three minutes at most.
 const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 type Cursor = ChangeStream<ChangeStreamEvent<RawDocumentBuf>>;
 
-/// An open stream of changes.
+/// An open change stream.
 pub struct ChangeReader {
     cursor: Cursor,
     source: StreamSource,
-    /// The time of the token that it was opened with, until it has passed that.
+    /// Cluster time of the initial resume token, until the stream has returned a change.
     resumed_at: Option<Timestamp>,
 }
 
@@ -57,23 +58,25 @@ enum StartPosition {
     At(Timestamp),
 }
 
-/// A document.
+/// The document of a change event.
 #[derive(Debug)]
 pub struct ChangedDocument(RawDocumentBuf);
 
 impl WatchSpec {
-    /// The filter is not in it: MongoDB cannot resume after a change whose document has ceased to
-    /// match (SERVER-67677).
+    /// Builds the aggregation pipeline. It excludes the filter, because MongoDB cannot resume after
+    /// a change whose document no longer matches (SERVER-67677).
     fn pipeline(&self) -> [Document; 2] {
-        // The end of a stream must be seen in any case.
+        // Always let the end of the stream through.
         let operations = [&self.operations[..], &["invalidate".to_owned()]].concat();
         let operation_filter = doc! { "$match": { "operationType": { "$in": operations } } };
-        // What an update changed is in the document already: twice, a large one would be too large.
+        // The full document already includes the update. With both, a large change would exceed the
+        // size limit.
         let fields = doc! { "$project": { "updateDescription": 0 } };
         [operation_filter, fields]
     }
 
-    /// A document that was deleted passes only where there is no filter.
+    /// Returns whether `document` matches the filter. A deleted document matches only an empty
+    /// filter.
     fn matches_filter(&self, document: Option<&RawDocumentBuf>) -> bool {
         self.filter.iter().all(|(path, value)| {
             let has = |expected: &Bson| {
@@ -87,8 +90,10 @@ impl WatchSpec {
 }
 
 impl Mongo {
-    /// Opens a stream after a place, or from now on. With each retry at the same place it waits twice
-    /// as long, so that a response which is slow to arrive cannot stop it for good.
+    /// Opens a change stream after a resume point, or from now on.
+    ///
+    /// The timeout doubles with each retry at the same point, so that a slow response cannot block
+    /// the stream forever.
     pub fn open_change_stream<'a>(
         &'a self,
         watch: &'a WatchSpec,
@@ -118,9 +123,9 @@ impl Mongo {
     }
 }
 
-/// Whether the resume token was not found, as after a change of `operations`. The stream then
-/// resumes at the token's time, and
-/// repeats at most the changes of one transaction, with their ids.
+/// Returns whether the resume token was not found, as after a change of `operations`. The stream
+/// then resumes at the token's time, and repeats at most the changes of one transaction, with the
+/// same ids.
 fn is_token_not_found<T>(outcome: &Result<T, MongoError>) -> bool {
     outcome
         .as_ref()
@@ -149,8 +154,8 @@ impl StreamSource {
         .await
     }
 
-    /// Waits for a request as long as the primary works on it. MongoDB responds only once it has
-    /// found a change or the end of the oplog, however many other writes come first.
+    /// Waits for a request for as long as the primary is working on it. MongoDB responds only once
+    /// it has found a change or the end of the oplog, however many other writes come first.
     async fn wait_while_running<T>(
         &self,
         request: impl Future<Output = Result<T, MongoError>>,
@@ -161,7 +166,7 @@ impl StreamSource {
             loop {
                 tokio::time::sleep(MAX_AWAIT_TIME + timeout / 2).await;
                 let error = match with_timeout(timeout, self.is_running()).await {
-                    // With these errors the server is there, but does not list operations.
+                    // With these errors the server is reachable, but does not list operations.
                     Ok(true) | Err(MongoError::AccessDenied(_) | MongoError::Failed(_)) => {
                         misses = 0;
                         continue;
@@ -169,7 +174,7 @@ impl StreamSource {
                     Ok(false) => MongoError::Timeout(timeout),
                     Err(error) => error,
                 };
-                // After one miss, the response may be on its way.
+                // After one miss, the response may still be in transit.
                 misses += 1;
                 if misses >= 2 << self.retries.min(MAX_BACKOFF_DOUBLINGS) {
                     return error;
@@ -182,8 +187,9 @@ impl StreamSource {
         }
     }
 
-    /// Whether a read of the collection has run for longer than an idle stream waits. Every user may
-    /// list its own operations. The driver cannot mark them: it puts `comment` into the stage.
+    /// Returns whether a read of the collection has run for longer than an idle stream waits. Every
+    /// user may list its own operations. The driver cannot tag them: it puts `comment` into the
+    /// stage.
     async fn is_running(&self) -> Result<bool, MongoError> {
         let admin = self.mongo.database().await?.client().database("admin");
         let name = &self.watch.collection;
@@ -202,7 +208,8 @@ impl StreamSource {
 }
 
 impl ChangeReader {
-    /// The next step. If it is dropped before it is done, so must the stream be.
+    /// Reads the next step. Not cancel-safe: if the future is dropped, the stream must be dropped
+    /// too.
     pub fn next<'a>(&'a mut self) -> Reply<'a, ChangeStep, ChangeStreamError> {
         Box::pin(async move {
             let next = self.next_event().await;
@@ -251,7 +258,7 @@ impl ChangeReader {
 }
 
 impl ResumePoint {
-    /// A text that is the same wherever and whenever the change is read.
+    /// Returns the token as a string that is the same wherever and whenever the change is read.
     pub fn text(&self) -> String {
         let token = mongodb::bson::serialize_to_document(&self.0).unwrap_or_default();
         match token.get_str("_data") {
@@ -260,13 +267,14 @@ impl ResumePoint {
         }
     }
 
-    /// When its place was written, by MongoDB's clock.
+    /// Returns the time of the resume point by MongoDB's clock, in Unix seconds.
     pub fn unix_seconds(&self) -> Option<u32> {
         self.cluster_time().map(|it| it.time)
     }
 
-    /// A token begins with the type byte of a timestamp and its value, in hexadecimal: see
-    /// `resume_token.cpp` of the server, and mongosh's `decodeResumeToken`.
+    /// Decodes the token's timestamp. A token begins with the type byte of a timestamp and its
+    /// value, in hexadecimal: see `resume_token.cpp` of the server, and mongosh's
+    /// `decodeResumeToken`.
     fn cluster_time(&self) -> Option<Timestamp> {
         let text = self.text();
         let digits = text.strip_prefix("82")?;
@@ -279,7 +287,7 @@ impl ResumePoint {
 }
 
 impl ChangedDocument {
-    /// The document as JSON, or these fields of it.
+    /// Returns the document as JSON, limited to `fields` unless that is empty.
     pub fn json(&self, fields: &[String]) -> Option<String> {
         let mut text = String::new();
         if fields.is_empty() {
@@ -298,7 +306,7 @@ impl ChangedDocument {
         Some(text)
     }
 
-    /// The text that stands for a field in the name of a room.
+    /// Returns the field at the dotted `path` as a string for use in a room name.
     pub fn text(&self, path: &str) -> Option<String> {
         let mut document = &*self.0;
         let mut steps = path.split('.').peekable();

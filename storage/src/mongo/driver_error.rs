@@ -1,19 +1,19 @@
-//! What the driver's errors say of MongoDB.
+//! Classifies the driver's errors as `MongoError`s.
 
 use mongodb::error::{Error, ErrorKind, WriteFailure};
 
 use super::error::{ErrorDetail, MongoError};
 
-/// The server is going away or coming up.
+/// Error codes of a server that is shutting down or starting up.
 const RECOVERING_CODES: [i32; 5] = [91, 189, 11600, 11602, 13436];
 
-/// The server is no primary, or no longer.
+/// Error codes of a server that is not, or no longer, the primary.
 const NOT_PRIMARY_CODES: [i32; 3] = [10058, 10107, 13435];
 
-/// The user may not do it, or is not known.
+/// Error codes for missing privileges and failed authentication.
 const UNAUTHORIZED_CODES: [i32; 2] = [13, 18];
 
-/// A unique index has such a value already.
+/// Error code of a unique index violation.
 const DUPLICATE_KEY_CODE: i32 = 11000;
 
 impl From<Error> for MongoError {
@@ -42,7 +42,7 @@ impl From<Error> for MongoError {
     }
 }
 
-/// What the driver says, without the servers' whole answers that it may quote at length.
+/// Returns the driver's message, truncated because it may quote whole server responses.
 fn short_message(error: &Error) -> String {
     const MAX_CHARS: usize = 200;
     if matches!(*error.kind, ErrorKind::InvalidTlsConfig { .. }) {

@@ -1,41 +1,41 @@
-//! Why an operation was not done, and what that says of MongoDB.
+//! Errors of MongoDB operations.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Why an operation was not done. A write may still have taken place, unless a variant says
+/// Error of a MongoDB operation. A write may still have been applied, unless a variant says
 /// otherwise.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MongoError {
-    /// No answer within the deadline.
+    /// No response within the timeout.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    /// Too many operations are under way, or were until the deadline. Nothing was done.
+    /// Too many operations are in flight, or were until the timeout. The operation was not started.
     #[error("too many operations are under way")]
     Busy,
-    /// No server that could do it can be reached: it is away, or there is no primary just now.
+    /// No suitable server is reachable: MongoDB is down, or there is currently no primary.
     #[error("cannot be reached: {0}")]
     Unreachable(ErrorDetail),
-    /// The user is unknown, the password wrong, or a right is missing. Nothing was done.
+    /// Authentication failed or a privilege is missing. The operation was not applied.
     #[error("access was refused: {0}")]
     AccessDenied(ErrorDetail),
-    /// A document is not as it was expected. Nothing is wrong with MongoDB.
+    /// A document has an unexpected structure. MongoDB itself is healthy.
     #[error("a document cannot be read: {0}")]
     Malformed(ErrorDetail),
-    /// A unique index has such a value already. Nothing is wrong with MongoDB.
+    /// A unique index already contains the value. MongoDB itself is healthy.
     #[error("there is such a document already")]
     Duplicate(ErrorDetail),
-    /// Anything else that the server or the driver said.
+    /// Any other server or driver error.
     #[error("the operation failed: {0}")]
     Failed(ErrorDetail),
 }
 
-/// What the server or the driver said.
+/// Message and code of a server or driver error.
 #[derive(Clone, Debug)]
 pub struct ErrorDetail {
-    /// The kind of error alone, and shortened: what the server answered may quote documents.
+    /// Only the error kind, truncated, because the server's response may quote documents.
     pub(super) message: String,
-    /// The server's code, if it answered.
+    /// The server's error code, if it responded.
     pub(super) code: Option<i32>,
 }
 
@@ -46,12 +46,13 @@ impl fmt::Display for ErrorDetail {
 }
 
 impl MongoError {
-    /// Whether it says that MongoDB does not do its work, and trying again later is worth it.
+    /// Returns whether the error indicates a problem with MongoDB, so that a later retry may
+    /// succeed.
     pub fn is_unhealthy(&self) -> bool {
         !matches!(self, Self::Busy | Self::Malformed(_) | Self::Duplicate(_))
     }
 
-    /// The server's code for it, if it answered.
+    /// Returns the server's error code, if it responded.
     pub fn code(&self) -> Option<i32> {
         match self {
             Self::Timeout(_) | Self::Busy => None,

@@ -1,4 +1,4 @@
-//! PURE: the values of a filter, for MongoDB and for matching a document here.
+//! PURE: filter values, both for MongoDB queries and for matching documents locally.
 
 use mongodb::bson::oid::ObjectId;
 use mongodb::bson::{Bson, RawBsonRef};
@@ -6,12 +6,12 @@ use mongodb::bson::{Bson, RawBsonRef};
 use super::FieldValue;
 
 impl FieldValue {
-    /// The values of which a field must equal one. Empty if no document can match.
+    /// Returns the BSON values of which a field must equal one. Empty if no document can match.
     pub(super) fn alternatives(&self) -> Vec<Bson> {
         match self {
             FieldValue::String(text) => vec![text.into()],
             FieldValue::Untyped(text) => {
-                // Only the text that the value itself is written as: `007` is not user 7.
+                // Only the canonical spelling matches: `007` is not user 7.
                 let id = ObjectId::parse_str(text).ok();
                 let id = id.filter(|id| id.to_hex() == *text).map(Bson::from);
                 let number = text.parse::<i64>().ok();
@@ -28,8 +28,8 @@ impl FieldValue {
     }
 }
 
-/// Whether `value` has `wanted` at a path, as MongoDB's equality has it: an array matches by any
-/// item, a step may be an index, and numbers are compared whatever their types.
+/// Returns whether `value` has `expected` at `path`, by MongoDB's equality rules: an array matches
+/// if any item does, a path segment may be an index, and numbers compare across types.
 pub(super) fn matches(value: RawBsonRef<'_>, path: Option<&str>, expected: &Bson) -> bool {
     let Some(path) = path else {
         return match value {

@@ -1,4 +1,4 @@
-//! Documents of an application, read as JSON.
+//! Queries an application's documents and returns them as JSON.
 
 use std::collections::HashSet;
 
@@ -8,11 +8,11 @@ use mongodb::options::ReadConcern;
 
 use super::{FindError, FindQuery, Mongo, MongoError, Reply, primary, to_json};
 
-/// The newest documents, which are looked at for a field. Older ones may be of another form.
+/// Number of newest documents that `has_field` examines. Older ones may have another schema.
 const SAMPLE_SIZE: i64 = 100;
 
 impl FindQuery {
-    /// The filter as MongoDB takes it; none if no document can match.
+    /// Builds the MongoDB filter, or returns `None` if no document can match.
     fn query(&self) -> Option<Document> {
         let mut query = Document::new();
         for (field, value) in &self.filter {
@@ -39,7 +39,7 @@ impl FindQuery {
     }
 }
 
-/// Fields in the order that they are given, each with whether it descends, as MongoDB takes them.
+/// Builds a sort or index specification from fields and their descending flags.
 pub(super) fn sort_document(fields: &[(String, bool)]) -> Document {
     let sort_order = |descends: bool| Bson::Int32(if descends { -1 } else { 1 });
     let fields = fields.iter();
@@ -49,8 +49,8 @@ pub(super) fn sort_document(fields: &[(String, bool)]) -> Document {
 }
 
 impl Mongo {
-    /// Reads documents as JSON, from the primary: whatever was written before this was asked is
-    /// among them.
+    /// Returns the matching documents as JSON. Reads from the primary, so all earlier writes are
+    /// visible.
     pub fn find<'a>(
         &'a self,
         operation: &'static str,
@@ -74,8 +74,8 @@ impl Mongo {
         })
     }
 
-    /// Reads the texts that stand in a field of documents, each once, in order: of the field itself,
-    /// or of the items of a list, at any step of its path.
+    /// Returns the distinct strings at the dotted `path` of the matching documents, in order.
+    /// Arrays at any level of the path are flattened.
     pub fn find_strings<'a>(
         &'a self,
         operation: &'static str,
@@ -93,8 +93,8 @@ impl Mongo {
         })
     }
 
-    /// Whether any of the newest documents of a collection has the field, by its path, with one of
-    /// these aliases of `$type`; with any type if there is none.
+    /// Returns whether any of a collection's newest documents has `field` with one of the `$type`
+    /// aliases in `types`, or with any type if that is empty.
     pub fn has_field<'a>(
         &'a self,
         collection: &'a str,
@@ -126,7 +126,7 @@ impl Mongo {
         let Some(query) = find.query() else {
             return Ok(Vec::new());
         };
-        // JSON is rarely shorter than half of what it is made of.
+        // JSON is rarely less than half the size of its BSON.
         let raw_limit = find.max_bytes.saturating_mul(4);
         let found = self.run(operation, |database| async move {
             let collection = database.collection::<RawDocumentBuf>(&find.collection);

@@ -1,31 +1,31 @@
-//! What works and what does not, since when. Pure.
+//! PURE: tracks which MongoDB operations are failing, and since when.
 //!
-//! Kinds of operation are looked at one by one: a server can answer pings and fail every `find`, and
-//! would otherwise be well and ill in turns.
+//! Each kind of operation is tracked separately. A server can answer pings and fail every `find`,
+//! and its health would otherwise flap.
 
 use std::collections::BTreeMap;
 
-/// A kind of operation that failed and was not tried again for so long says nothing any more, once
-/// MongoDB answers otherwise.
+/// Time after which a failure that was not retried is discarded, provided that MongoDB answers
+/// pings.
 const FAILURE_TTL_MS: u64 = 15_000;
 
-/// What is known of MongoDB.
+/// Last known health of MongoDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MongoHealth {
-    /// Nothing yet.
+    /// No operation has completed yet.
     Unknown,
-    /// What was tried last worked.
+    /// No operation is currently failing.
     Up,
-    /// Something does not work.
+    /// At least one kind of operation is failing.
     Degraded {
-        /// Since when, unix milliseconds.
+        /// Start of the failure, in Unix milliseconds.
         since_ms: u64,
-        /// What, and what was said; no secrets.
+        /// The operation and its error message, without secrets.
         reason: String,
     },
 }
 
-/// The kinds of operation that fail.
+/// The kinds of operation that are currently failing.
 #[derive(Default)]
 pub(super) struct HealthTracker {
     failing: BTreeMap<&'static str, Failure>,
@@ -39,14 +39,14 @@ struct Failure {
 }
 
 impl HealthTracker {
-    /// Something worked. Says whether that makes all well, or is the first to be known.
+    /// Records a success. Returns whether health changed to `Up`.
     pub(super) fn record_success(&mut self, operation: &str) -> bool {
         let first = !std::mem::replace(&mut self.tried, true);
         let was_last = self.failing.remove(operation).is_some() && self.failing.is_empty();
         first || was_last
     }
 
-    /// Something failed. Says whether all was well before.
+    /// Records a failure. Returns whether health changed to `Degraded`.
     pub(super) fn record_failure(
         &mut self,
         operation: &'static str,
@@ -65,7 +65,8 @@ impl HealthTracker {
         was_healthy
     }
 
-    /// MongoDB answers: what failed long ago may work too.
+    /// Discards old failures. Called after a successful ping, when those operations may work again
+    /// too.
     pub(super) fn expire_stale_failures(&mut self, now_ms: u64) {
         self.failing
             .retain(|_, failing| now_ms.saturating_sub(failing.last_ms) < FAILURE_TTL_MS);

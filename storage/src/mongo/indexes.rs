@@ -1,4 +1,4 @@
-//! Indexes of an application's collections, and the version up to which they were seen to.
+//! Indexes on an application's collections, and the schema version that records which were created.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use mongodb::options::WriteConcern;
 
 use super::{Index, Mongo, Reply, find::sort_document, with_timeout};
 
-/// The collection that says what was done.
+/// Collection that stores the schema version.
 const MIGRATIONS_COLLECTION: &str = "tidings_migrations";
 
-/// How long an index of a large collection may take.
+/// Timeout for building an index, generous enough for a large collection.
 const INDEX_BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// There is no such collection.
+/// Error code for a collection that does not exist.
 const NAMESPACE_NOT_FOUND_CODE: i32 = 26;
 
 impl Mongo {
-    /// The indexes of a collection; none if it is not there.
+    /// Lists the indexes of a collection; empty if it does not exist.
     pub fn indexes<'a>(&'a self, collection: &'a str) -> Reply<'a, Vec<Index>> {
         Box::pin(async move {
             let listed = self.run("list indexes", |database| async move {
@@ -35,7 +35,7 @@ impl Mongo {
         })
     }
 
-    /// Makes an index, and the collection if need be. Waits as long as it takes, within an hour.
+    /// Creates an index, and the collection if necessary. Waits up to an hour for the build.
     pub fn create_index<'a>(&'a self, collection: &'a str, index: &'a Index) -> Reply<'a, ()> {
         Box::pin(async move {
             let model = IndexModel::builder()
@@ -53,7 +53,7 @@ impl Mongo {
         })
     }
 
-    /// The version up to which a database was seen to; 0 if it never was.
+    /// Returns the database's schema version, or 0 if it was never migrated.
     pub fn schema_version(&self) -> Reply<'_, i64> {
         let operation = self.run("read what was migrated", |database| async move {
             let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);
@@ -63,7 +63,7 @@ impl Mongo {
         Box::pin(operation)
     }
 
-    /// Writes that version down.
+    /// Raises the stored schema version to `version`.
     pub fn set_schema_version<'a>(&'a self, version: i64, by: &'a str) -> Reply<'a, ()> {
         let operation = self.run("write what was migrated", move |database| async move {
             let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);

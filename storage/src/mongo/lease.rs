@@ -1,5 +1,5 @@
-//! Documents that say who reads a stream of changes, and how far it has come. What they mean is
-//! decided by whoever reads and writes them; here is only how.
+//! Reads and writes the lease documents of change streams. The leasing protocol is up to the
+//! caller.
 
 use mongodb::bson::{Document, doc};
 use mongodb::change_stream::event::ResumeToken;
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{LEASES_COLLECTION, LeaseDocument, LeaseUpdate, Mongo, Reply, primary};
 
-/// A place in a stream of changes.
+/// A position in a change stream, from which it can be resumed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ResumePoint(pub(super) ResumeToken);
 
 impl Mongo {
-    /// Reads a stream's document; makes it if there is none.
+    /// Reads a stream's lease, creating it if it does not exist.
     pub fn read_lease<'a>(&'a self, stream: &'a str) -> Reply<'a, LeaseDocument> {
         let operation = self.run_priority("look who reads a stream", move |database| async move {
             let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
@@ -35,7 +35,8 @@ impl Mongo {
         Box::pin(operation)
     }
 
-    /// Takes a stream if its document has this fence and beat; nothing if it has not.
+    /// Claims a lease by compare-and-swap on its fencing token and renewal count. Returns `None` if
+    /// either has changed.
     pub fn claim_lease<'a>(
         &'a self,
         stream: &'a str,
@@ -58,7 +59,7 @@ impl Mongo {
         Box::pin(operation)
     }
 
-    /// Writes a stream's document, if it was not taken since; false if it was.
+    /// Renews or releases a lease. Returns `false` if another node has claimed it since.
     pub fn renew_lease<'a>(&'a self, stream: &'a str, renewal: LeaseUpdate) -> Reply<'a, bool> {
         let operation = self.run_priority("keep a stream", move |database| async move {
             let rows = database.collection::<Document>(LEASES_COLLECTION);

@@ -1,23 +1,23 @@
-//! What was asked of MongoDB, counted.
+//! Counters of MongoDB operations.
 
 use super::MongoError;
 
-/// Operations by how they ended, and how many have not.
+/// Numbers of MongoDB operations by outcome, and of those in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MongoMetrics {
-    /// Answered, also where a document could not be read or was there already.
+    /// Operations that got a response, including malformed documents and duplicate keys.
     pub answered: u64,
-    /// Not answered within the deadline.
+    /// Operations that timed out.
     pub timed_out: u64,
-    /// No server could be reached.
+    /// Operations for which no server was reachable.
     pub unreachable: u64,
-    /// Access was refused.
+    /// Operations that were denied access.
     pub refused: u64,
-    /// Failed otherwise.
+    /// Operations that failed for another reason.
     pub failed: u64,
-    /// Not begun, as too many were under way.
+    /// Operations rejected because too many were in flight.
     pub busy: u64,
-    /// Under way now.
+    /// Operations currently in flight.
     pub in_flight: usize,
 }
 

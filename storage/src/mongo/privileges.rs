@@ -1,26 +1,27 @@
-//! What MongoDB says of itself, and of what this node may do there. Nothing is written.
+//! Read-only queries for server information and the connected user's privileges.
 
 use mongodb::bson::{Bson, Document, doc, oid::ObjectId};
 
 use super::{Mongo, Reply, ServerInfo};
 
-/// What a user may do.
+/// The privileges of the connected MongoDB user.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Privileges(Vec<Document>);
 
 impl Privileges {
-    /// Whether somebody has logged in; without, the server says of no rights.
+    /// Returns whether any privileges were reported. Without authentication the server reports
+    /// none.
     pub fn is_known(&self) -> bool {
         !self.0.is_empty()
     }
 
-    /// Whether an action such as `find` is allowed on a collection.
+    /// Returns whether an action such as `find` is allowed on a collection.
     pub fn allows(&self, database: &str, collection: &str, action: &str) -> bool {
         self.0.iter().any(|privilege| {
             let Ok(resource) = privilege.get_document("resource") else {
                 return false;
             };
-            // Empty names stand for all.
+            // An empty name is a wildcard.
             let is = |key: &str, name: &str| match resource.get_str(key) {
                 Ok(of) => of.is_empty() || of == name,
                 Err(_) => false,
@@ -38,7 +39,7 @@ impl Privileges {
 }
 
 impl Mongo {
-    /// Asks the server what it is.
+    /// Queries the server's clock and topology.
     pub fn server_info(&self) -> Reply<'_, ServerInfo> {
         Box::pin(async move {
             let response = self.run("hello", |database| async move {
@@ -54,7 +55,7 @@ impl Mongo {
         })
     }
 
-    /// Asks the server what this node may do.
+    /// Queries the connected user's privileges.
     pub fn privileges(&self) -> Reply<'_, Privileges> {
         Box::pin(async move {
             let response = self.run("read its rights", |database| async move {
@@ -71,7 +72,7 @@ impl Mongo {
         })
     }
 
-    /// Looks for what is not there, to see whether a collection may be read.
+    /// Checks that a collection can be read, by querying for an id that does not exist.
     pub fn check_readable<'a>(&'a self, collection: &'a str) -> Reply<'a, ()> {
         let operation = self.run("read a collection", move |database| async move {
             let no_match = doc! { "_id": ObjectId::new() };

@@ -1,8 +1,8 @@
-//! PURE: sessions as `express-session` with `connect-mongo` stores them, taken apart.
+//! PURE: parses sessions as `express-session` with `connect-mongo` stores them.
 //!
-//! `{ _id, session, expires?, lastModified?, … }`, where `session` is the session's JSON as text, the
-//! same as a sub-document (`stringify: false`), or encrypted. What a session holds beside its user is
-//! the application's and is not looked at.
+//! A document is `{ _id, session, expires?, lastModified?, …
+//! }`, where `session` is a JSON string, a sub-document (`stringify: false`), or encrypted. Only
+//! the user id is extracted; the rest of the session belongs to the application.
 
 mod cipher;
 mod format;
@@ -22,7 +22,7 @@ pub use format::{
 };
 
 impl SessionSummary {
-    /// Looks at a session's document.
+    /// Summarizes a session's document without parsing or decrypting it.
     pub(super) fn from_document(document: &RawDocument) -> Self {
         Self {
             content_hash: content_hash(document).ok(),
@@ -31,7 +31,7 @@ impl SessionSummary {
     }
 }
 
-/// Tells one content of a session from another: a digest of the stored field `session`.
+/// Returns a hash of the stored field `session`, used to detect changes.
 fn content_hash(document: &RawDocument) -> Result<u64, MalformedSession> {
     let session = document
         .get("session")
@@ -46,7 +46,7 @@ fn content_hash(document: &RawDocument) -> Result<u64, MalformedSession> {
     Ok(u64::from_be_bytes(*first))
 }
 
-/// From when on a session is no longer valid.
+/// Returns the session's expiry in Unix milliseconds, or `u64::MAX_HELLO_BYTES` if it has none.
 fn expires_ms(document: &RawDocument) -> Result<u64, MalformedSession> {
     match document
         .get("expires")
@@ -59,12 +59,12 @@ fn expires_ms(document: &RawDocument) -> Result<u64, MalformedSession> {
 }
 
 impl SessionFormat {
-    /// Whether taking a session apart takes long, and is not for a thread that others wait for.
+    /// Returns whether parsing is CPU-heavy and must run off the async threads.
     pub fn is_slow(&self) -> bool {
         self.cipher.is_some()
     }
 
-    /// Takes a session's document apart.
+    /// Parses a session's document, decrypting it if necessary.
     pub fn parse(&self, document: &RawDocument) -> Result<StoredSession, MalformedSession> {
         let expires_ms = expires_ms(document)?;
         let content_hash = content_hash(document)?;
@@ -87,14 +87,15 @@ impl SessionFormat {
         let user = |session: &str| user_in_json(session, &self.user_field);
         let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
         match (is_json, &self.cipher) {
-            // Sessions that were stored before an application began to encrypt are still about.
+            // Sessions stored before the application enabled encryption may still exist.
             (true, _) if text.trim_ascii_start().starts_with('{') => user(text),
             (_, None) => Err(MalformedSession::Json),
-            // JSON of an encrypted text, as connect-mongo 3 wrote it.
+            // A JSON-encoded ciphertext, as connect-mongo 3 wrote it.
             (true, Some(_)) => Err(MalformedSession::Cipher),
             (false, Some(cipher)) => {
                 let plaintext = cipher.decrypt(text).ok_or(MalformedSession::Cipher)?;
-                // The older form writes JSON of the JSON; since kruptein 3.4 with its type beside it.
+                // The older format JSON-encodes the JSON again; since kruptein 3.4 it is wrapped
+                // with its type.
                 let [of, value] = json::members(&plaintext, ["type", "value"])
                     .map_err(|_| MalformedSession::Json)?
                     .map(|member| member.and_then(string_member));
@@ -109,7 +110,7 @@ impl SessionFormat {
     }
 }
 
-/// Only the id itself has to be text that can be held here.
+/// Extracts the user id from a JSON session. Only the id itself has to be representable in Rust.
 fn user_in_json(session: &str, path: &FieldPath) -> Result<Option<String>, MalformedSession> {
     let mut at = session;
     for name in &path.0 {
@@ -149,15 +150,16 @@ fn user_in_bson(
     let id = match at {
         None | Some(RawBsonRef::Null) => return Ok(None),
         Some(RawBsonRef::Boolean(_) | RawBsonRef::Binary(_)) => return Err(MalformedSession::User),
-        // Beyond this, two users could have one number.
+        // Beyond this, two different ids could round to the same double.
         Some(RawBsonRef::Double(id)) if id.abs() >= 9e15 => return Err(MalformedSession::User),
-        // Doubles too: JavaScript has no other numbers, and its drivers store large ones so.
+        // This includes doubles: JavaScript has no other numbers, and its drivers store large ids
+        // that way.
         Some(id) => to_json::text(id).ok_or(MalformedSession::User)?,
     };
     Ok(Some(id).filter(|id| !id.is_empty()))
 }
 
-/// What a member says if it is a text.
+/// Returns a member's value if it is a string.
 fn string_member(member: &RawValue) -> Option<String> {
     parse_json_string(member.get())
 }

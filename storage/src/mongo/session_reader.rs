@@ -1,4 +1,4 @@
-//! Reads the collection of an application's sessions: one, many, changes as they come.
+//! Reads and watches an application's sessions collection.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,20 +15,20 @@ use super::{
     primary, with_timeout,
 };
 
-/// What reading one session is called in health.
+/// Name of a session read in health reports.
 const READ_SESSION_OPERATION: &str = "read a session";
 
-/// How long the server keeps a question for changes open while there are none.
+/// Time that the server waits for a change before it returns an empty batch.
 const MAX_AWAIT_TIME: Duration = Duration::from_secs(1);
 
-/// The server cannot tell of changes: it is no replica set.
+/// Error code of a standalone server, which has no change streams.
 const NO_REPLICA_SET_CODE: i32 = 40573;
 
-/// The place to go on from is not known any more, is no place, or the change after it is larger than
-/// MongoDB can tell.
+/// Error codes for a resume point that is expired or invalid, or whose next change exceeds
+/// MongoDB's size limit.
 const HISTORY_LOST_CODES: [i32; 5] = [260, 280, 286, 10334, 50811];
 
-/// An application's sessions; a cheap handle.
+/// Handle to an application's sessions collection. Cheap to clone.
 #[derive(Clone)]
 pub struct MongoSessions {
     mongo: Mongo,
@@ -37,7 +37,7 @@ pub struct MongoSessions {
 }
 
 impl MongoSessions {
-    /// The sessions in this collection.
+    /// Creates a handle for the sessions in `collection`.
     pub fn new(mongo: Mongo, collection: impl Into<String>, format: SessionFormat) -> Self {
         Self {
             mongo,
@@ -46,17 +46,17 @@ impl MongoSessions {
         }
     }
 
-    /// How they are stored.
+    /// Returns the session format.
     pub fn format(&self) -> &SessionFormat {
         &self.format
     }
 
-    /// The MongoDB that they are in.
+    /// Returns the underlying MongoDB handle.
     pub fn mongo(&self) -> &Mongo {
         &self.mongo
     }
 
-    /// The session whose document has this `_id`: one read by the index that every collection has.
+    /// Reads the session whose document has this `_id`, in one indexed lookup.
     pub fn read_session<'a>(
         &'a self,
         id: &'a str,
@@ -74,7 +74,7 @@ impl MongoSessions {
             };
             let parsed = self.parse(document).await;
             if let Err(malformed) = &parsed {
-                // Not of MongoDB, but whoever looks after it is who can help.
+                // Not a MongoDB failure, but its operator is the one who can fix it.
                 self.mongo
                     .record_failure("sessions", &malformed.to_string());
             } else {
@@ -90,11 +90,11 @@ impl MongoSessions {
         }
         let format = self.format.clone();
         let parsed = tokio::task::spawn_blocking(move || format.parse(&document)).await;
-        // It does not panic, and is not aborted but with the whole program.
+        // The task does not panic, and is cancelled only at shutdown.
         parsed.unwrap_or(Err(MalformedSession::Cipher))
     }
 
-    /// What is seen of the documents with these `_id`s, those that there are.
+    /// Returns summaries of the documents with these `_id`s. Missing documents are omitted.
     pub fn read_summaries(&self, ids: Vec<String>) -> Reply<'_, HashMap<String, SessionSummary>> {
         Box::pin(async move {
             let parsed = self.mongo.run("look at sessions", |database| async move {
@@ -111,14 +111,15 @@ impl MongoSessions {
         })
     }
 
-    /// What changes from now on, or from the place that a stream before it came to.
+    /// Opens a stream of session changes after a resume point, or from now on.
     pub fn watch(&self, after: Option<ResumePoint>) -> Reply<'_, SessionStream, SessionWatchError> {
         Box::pin(async move {
             let timeout = self.mongo.timeout();
             let open = async {
                 let database = self.mongo.database().await?;
                 let sessions = database.collection::<Document>(&self.collection);
-                // Whole documents are not asked for: most changes are of nobody who is here.
+                // Omit full documents: most changes concern users who are not connected to this
+                // node.
                 let fields = doc! { "$project": { "fullDocument": 0 } };
                 let watch = sessions
                     .watch()
@@ -148,8 +149,8 @@ impl From<MongoError> for SessionWatchError {
                 "this MongoDB is no replica set, so it has no change streams".into(),
             ),
             Some(code) if HISTORY_LOST_CODES.contains(&code) => Self::HistoryLost,
-            // Whatever the server has against it, such as Atlas' small tiers with a code of their own:
-            // meanwhile sessions are looked at again.
+            // Any other rejection, such as the special code of Atlas' small tiers. Sessions are
+            // polled instead meanwhile.
             _ if matches!(error, MongoError::AccessDenied(_) | MongoError::Failed(_)) => {
                 Self::Unsupported(error.to_string())
             }
@@ -158,7 +159,7 @@ impl From<MongoError> for SessionWatchError {
     }
 }
 
-/// Changes as they come.
+/// An open change stream of the sessions collection.
 pub struct SessionStream {
     stream: ChangeStream<ChangeStreamEvent<Document>>,
     token: Option<ResumePoint>,
@@ -166,8 +167,9 @@ pub struct SessionStream {
 }
 
 impl SessionStream {
-    /// The next change; nothing if there was none for a second. After an error, a new stream goes on
-    /// from [`SessionStream::token`]. Not cancel-safe.
+    /// Returns the next change, or `None` if there was none for a second. Not cancel-safe.
+    ///
+    /// After an error, a new stream can resume from [`SessionStream::token`].
     pub fn next<'a>(&'a mut self) -> Reply<'a, Option<SessionChange>, SessionWatchError> {
         Box::pin(async move {
             let next = async { Ok(self.stream.next_if_any().await?) };
@@ -178,7 +180,7 @@ impl SessionStream {
                 .map(ResumePoint)
                 .or(self.token.take());
             let Some(event) = event else {
-                // A stream whose collection is gone ends; a new one would not go on from there.
+                // The stream ends when its collection is dropped, and cannot be resumed from there.
                 return match self.stream.is_alive() {
                     true => Ok(None),
                     false => Err(SessionWatchError::HistoryLost),
@@ -188,13 +190,13 @@ impl SessionStream {
         })
     }
 
-    /// The place that it has come to.
+    /// Returns the current resume point.
     pub fn token(&self) -> Option<ResumePoint> {
         self.token.clone()
     }
 }
 
-/// What an event says; nothing if it does not matter.
+/// Converts a change event, or returns `None` if it is irrelevant.
 fn to_session_change(event: ChangeStreamEvent<Document>) -> Option<SessionChange> {
     use OperationType::{Delete, Drop, DropDatabase, Insert, Invalidate, Rename, Replace, Update};
     let key = event.document_key.as_ref().and_then(|key| key.get("_id"));
@@ -215,7 +217,7 @@ fn to_session_change(event: ChangeStreamEvent<Document>) -> Option<SessionChange
     }
 }
 
-/// The new end, if an update changed nothing else that matters: what `touch` of connect-mongo does.
+/// Returns the new expiry if an update changed only timestamps, as connect-mongo's `touch` does.
 fn touched_expiry(update: &UpdateDescription) -> Option<u64> {
     let truncated = update.truncated_arrays.as_deref().unwrap_or_default();
     if !update.removed_fields.is_empty() || !truncated.is_empty() {

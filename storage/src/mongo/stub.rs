@@ -1,7 +1,9 @@
-//! MongoDB in a program that is built without its driver: the names that the daemon uses, with
-//! nothing behind them. No [`Mongo`] can be opened, so none of its methods is ever called.
+//! Stub of the MongoDB API for builds without the driver.
+//!
+//! It declares the names that the daemon uses. No [`Mongo`] can be opened, so none of its methods
+//! is ever called.
 
-// All of it is explained and named where it does something.
+// All items are documented in the real implementation.
 #![expect(missing_docs, clippy::should_implement_trait)]
 
 mod error;
@@ -54,7 +56,7 @@ const NO_DRIVER: UriError = "this program was built without MongoDB (cargo's fea
 pub const UNAVAILABLE_REASON: Option<UriError> = Some(NO_DRIVER);
 
 pub fn parse_uri(_: &str) -> Result<Option<String>, UriError> {
-    // Whatever it says, there is only one thing to be told.
+    // Accept any URI: the only error worth reporting is the missing driver.
     Ok(None)
 }
 
@@ -66,13 +68,13 @@ pub fn uri_warnings(_: &str) -> Vec<String> {
     Vec::new()
 }
 
-/// There is no value of it.
+/// An uninhabited type.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 enum Never {}
 
 type Reply<T, E = MongoError> = BoxFuture<'static, Result<T, E>>;
 
-/// Types without values, and what could be done with one.
+/// Declares uninhabited types with unreachable methods.
 macro_rules! never {
     ($(impl $of:ident { $(fn $does:ident $with:tt -> $gives:ty;)* })*) => {$(
         #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -1,8 +1,8 @@
-//! Documents as plain JSON, for clients that know nothing of MongoDB. PURE.
+//! PURE: converts BSON documents to plain JSON, for clients that know nothing of MongoDB.
 //!
-//! | in MongoDB | in JSON |
+//! | BSON | JSON |
 //! |---|---|
-//! | string, boolean, null, object, array | the same; U+FFFD for bytes that are no text |
+//! | string, boolean, null, object, array | unchanged; invalid UTF-8 becomes U+FFFD |
 //! | int, long | a number, with all its digits |
 //! | double | a number; `null` for NaN and the infinities |
 //! | ObjectId | its 24 hexadecimal digits |
@@ -11,7 +11,7 @@
 //! | UUID | a string with hyphens |
 //! | other binary data | a string in base64 |
 //! | timestamp | its seconds |
-//! | regular expression, JavaScript, symbol | its text |
+//! | regular expression, JavaScript, symbol | its source as a string |
 //! | min key, max key, undefined, DB pointer | `null` |
 
 use std::fmt::Write;
@@ -21,19 +21,19 @@ use mongodb::bson::raw::RawElement;
 use mongodb::bson::spec::BinarySubtype;
 use mongodb::bson::{Binary, RawArray, RawBsonRef, RawDocument, error::Result};
 
-/// Levels of nesting; MongoDB allows no more than 100.
+/// Maximum nesting depth. MongoDB itself allows 100 levels.
 const MAX_DEPTH: usize = 120;
 
 /// The years 0 to 9999 in Unix milliseconds.
 const RFC3339_RANGE_MS: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 
-/// Writes a document as JSON behind what there is.
+/// Appends a document to `out` as JSON.
 pub(super) fn write_document(document: &RawDocument, out: &mut String) -> Result<()> {
     write_object(document, out, 0)
 }
 
-/// Adds the texts that stand at a path; a list stands for its items. What cannot be read or is no
-/// text is passed over.
+/// Appends the strings found at the dotted `path` to `out`, flattening arrays. Values that are
+/// malformed or have no string form are skipped.
 pub(super) fn collect_strings(value: RawBsonRef<'_>, path: &str, out: &mut Vec<String>) {
     if let RawBsonRef::Array(items) = value {
         let items = items.into_iter().flatten();
@@ -51,8 +51,8 @@ pub(super) fn collect_strings(value: RawBsonRef<'_>, path: &str, out: &mut Vec<S
     }
 }
 
-/// A value as the text that stands for it in the name of a room; none if it is not a text, a whole
-/// number, an id or a truth value.
+/// Returns a value's string form for use in a room name, or `None` unless it is a string, integer,
+/// id or boolean.
 pub(super) fn text(value: RawBsonRef<'_>) -> Option<String> {
     match value {
         RawBsonRef::String(text) => Some(text.to_owned()),
@@ -99,8 +99,8 @@ fn write_array(items: &RawArray, out: &mut String, depth: usize) -> Result<()> {
     Ok(())
 }
 
-/// MongoDB does not look at texts: some drivers store bytes that are none, and one such field is no
-/// reason to keep back the others.
+/// Writes one element, replacing invalid UTF-8. MongoDB does not validate strings, and one bad
+/// field should not suppress the others.
 fn element(element: &RawElement<'_>, out: &mut String, depth: usize) -> Result<()> {
     match element.value() {
         Ok(value) => write_value(value, out, depth),
@@ -121,11 +121,11 @@ fn write_value(value: RawBsonRef<'_>, out: &mut String, depth: usize) -> Result<
         RawBsonRef::Int64(number) => write_display(out, number),
         RawBsonRef::Double(number) if is_safe_integer(number) => write_display(out, number as i64),
         RawBsonRef::Double(number) => {
-            // Not a number, and the infinities, become null.
+            // NaN and the infinities become null.
             out.push_str(&serde_json::Value::from(number).to_string());
         }
         RawBsonRef::ObjectId(id) => write_string(&id.to_hex(), out),
-        // Further dates have no such text; the driver would give the furthest that has one.
+        // Dates outside this range have no RFC 3339 form; the driver would clamp them.
         RawBsonRef::DateTime(date) if !RFC3339_RANGE_MS.contains(&date.timestamp_millis()) => {
             out.push_str("null");
         }
@@ -151,13 +151,13 @@ fn write_value(value: RawBsonRef<'_>, out: &mut String, depth: usize) -> Result<
     Ok(())
 }
 
-/// Whether a double is a whole number that it can tell from its neighbours.
+/// Returns whether a double is an integer within the exactly representable range.
 fn is_safe_integer(number: f64) -> bool {
     const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_992.0;
     number.fract() == 0.0 && number.abs() <= MAX_SAFE_INTEGER
 }
 
-/// `…:07Z` and `…:07.5Z` as JavaScript writes them.
+/// Pads the fraction of an RFC 3339 time to milliseconds, as JavaScript writes it.
 fn with_milliseconds(text: &str) -> String {
     let text = text.trim_end_matches('Z');
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -165,7 +165,7 @@ fn with_milliseconds(text: &str) -> String {
 }
 
 fn write_display(out: &mut String, value: impl std::fmt::Display) {
-    // A text takes everything.
+    // Writing to a `String` cannot fail.
     let _ = write!(out, "{value}");
 }
 

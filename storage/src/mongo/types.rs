@@ -1,4 +1,4 @@
-//! What MongoDB is asked, and what it answers: plain data, which needs no driver.
+//! Request and result types of MongoDB operations: plain data, independent of the driver.
 
 use std::time::Duration;
 
@@ -7,129 +7,129 @@ use serde::Deserialize;
 use super::session::MalformedSession;
 use super::{ChangedDocument, MongoError, ResumePoint};
 
-/// What health calls the reading of changes.
+/// Name of change stream reads in health reports.
 pub const READ_CHANGES_OPERATION: &str = "read changes";
 
-/// The collection of the documents that say who reads a stream of changes.
+/// Collection that holds the leases of change stream readers.
 pub const LEASES_COLLECTION: &str = "tidings_leases";
 
-/// What a [`Mongo`](super::Mongo) needs to know.
+/// Configuration of a [`Mongo`](super::Mongo) handle.
 #[derive(Clone)]
 pub struct MongoConfig {
     /// The connection string: hosts, user, TLS, and any option of the driver.
     pub uri: String,
     /// The database; one must be named here or in `uri`.
     pub database: Option<String>,
-    /// The longest time that an operation may take.
+    /// Timeout of one operation.
     pub timeout: Duration,
 }
 
-/// Which documents to read.
+/// A query for documents.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FindQuery {
-    /// Where.
+    /// The collection to query.
     pub collection: String,
-    /// Fields and the values that they must have. Values are values: none is ever taken for an
-    /// operator.
+    /// Fields and the values that they must equal. A value is never interpreted as an operator.
     pub filter: Vec<(String, FieldValue)>,
-    /// The fields that are given; all if there are none.
+    /// Fields to return; all if empty.
     pub fields: Vec<String>,
-    /// By which fields, each with whether it descends.
+    /// Sort fields, each with whether it is descending.
     pub sort: Vec<(String, bool)>,
-    /// Documents at most.
+    /// Maximum number of documents.
     pub limit: u32,
-    /// Bytes of JSON at most.
+    /// Maximum total size of the documents as JSON.
     pub max_bytes: usize,
 }
 
-/// A value that a field must have.
+/// A value that a field must equal in a filter.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FieldValue {
-    /// A text.
+    /// A string.
     String(String),
-    /// A text, or the ObjectId or whole number that is written so.
+    /// A string, which also matches the ObjectId or integer that is written the same way.
     Untyped(String),
-    /// The id of these 24 hexadecimal digits; no document has one of any other text.
+    /// An ObjectId in 24 hexadecimal digits. Any other string matches no document.
     ObjectId(String),
-    /// A whole number, int or long.
+    /// An integer, which matches int and long.
     Int(i64),
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
 }
 
-/// Why no documents are given.
+/// Error of a query.
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
-    /// MongoDB did not answer as it should.
+    /// The MongoDB operation failed.
     #[error(transparent)]
     Mongo(#[from] MongoError),
-    /// The documents take more than the allowed bytes.
+    /// The result exceeds this size limit in bytes.
     #[error("the documents take more than {0} bytes")]
     TooLarge(usize),
 }
 
-/// Which changes to read.
+/// Selects the changes that a change stream reports.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchSpec {
-    /// The collection.
+    /// The collection to watch.
     pub collection: String,
-    /// The kinds of change: `insert`, `update`, `replace`.
+    /// Operation types: `insert`, `update`, `replace`.
     pub operations: Vec<String>,
-    /// Fields of the document as it is after the change, and the values that they must have.
+    /// Fields and the values that they must equal in the document after the change.
     pub filter: Vec<(String, FieldValue)>,
 }
 
-/// One step of a stream of changes.
+/// Result of one read from a change stream.
 #[derive(Debug)]
 pub enum ChangeStep {
-    /// A change.
+    /// A change that matches the filter.
     Change(ChangeEvent),
-    /// None that passes the filter until here, from where a stream may go on.
+    /// The stream advanced to this resume point without a matching change.
     Advanced(ResumePoint),
-    /// None until now.
+    /// No change and no new resume point.
     Idle,
-    /// The collection is gone. The stream ends, and may be opened again from here.
+    /// The collection was dropped or renamed. The stream ends, and may be reopened from this point.
     Invalidated(ResumePoint),
 }
 
-/// A change.
+/// A change to one document.
 #[derive(Debug)]
 pub struct ChangeEvent {
-    /// The place after it.
+    /// Resume point after this change.
     pub token: ResumePoint,
-    /// The document as it is after the change; none if it was deleted meanwhile.
+    /// The document after the change, or `None` if it was deleted meanwhile.
     pub document: Option<ChangedDocument>,
 }
 
-/// Why a stream of changes broke off.
+/// Error that ends a change stream.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeStreamError {
-    /// MongoDB does not have the changes any more, or cannot tell the next one.
+    /// The changes after the resume point are no longer available, or the next one cannot be
+    /// delivered.
     #[error("MongoDB does not tell the changes after this place any more")]
     HistoryLost,
-    /// This MongoDB has no change streams. Trying again soon is useless.
+    /// The deployment has no change streams. Retrying soon is pointless.
     #[error("this MongoDB is no replica set, so it has no change streams")]
     Unsupported,
-    /// MongoDB did not answer as it should.
+    /// The MongoDB operation failed.
     #[error(transparent)]
     Mongo(#[from] MongoError),
 }
 
-/// An index as it is, or as it is wished for.
+/// An existing or required index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Index {
-    /// Its fields in order, each with whether it descends.
+    /// The indexed fields in order, each with whether it is descending.
     pub keys: Vec<(String, bool)>,
-    /// What it is called; empty for a wish.
+    /// The index's name; empty for a required index.
     pub name: String,
-    /// It lets documents expire.
+    /// Whether this is a TTL index.
     pub expires: bool,
-    /// It has not all documents.
+    /// Whether the index omits some documents.
     pub is_partial: bool,
 }
 
 impl Index {
-    /// An index that is wished for.
+    /// Describes a required index on `keys`.
     pub fn required(keys: Vec<(String, bool)>) -> Self {
         Self {
             keys,
@@ -139,8 +139,9 @@ impl Index {
         }
     }
 
-    /// Whether this index does what a wish is for, whose first `equal` fields are compared and whose
-    /// others sort: those may all be turned round.
+    /// Returns whether this index can serve the queries that `required` is for. The first
+    /// `equality_fields` fields are compared for equality. The others sort, and may all be reversed
+    /// together.
     pub fn satisfies(&self, required: &Index, equality_fields: usize) -> bool {
         let Some(own) = self.keys.get(..required.keys.len()) else {
             return false;
@@ -156,86 +157,86 @@ impl Index {
     }
 }
 
-/// A document that says who reads a stream of changes, and how far it has come.
+/// The lease of a change stream: its current reader and progress.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct LeaseDocument {
-    /// How often the stream was taken.
+    /// Fencing token, incremented each time the lease is claimed.
     pub fence: i64,
-    /// How often the document was written.
+    /// Number of writes to the lease, by which other nodes see that its holder is alive.
     #[serde(rename = "beat")]
     pub renewals: i64,
-    /// Who took it.
+    /// Name of the lease's holder.
     pub holder: String,
-    /// Whether it was let go.
+    /// Whether the holder has released the lease.
     pub free: bool,
-    /// Changes that were dealt with.
+    /// Number of changes processed.
     pub done: i64,
-    /// How often changes were missed.
+    /// Number of times that changes were missed.
     pub lost: i64,
-    /// Where to go on.
+    /// The point from which to resume.
     #[serde(default)]
     pub token: Option<ResumePoint>,
 }
 
-/// What the holder writes there.
+/// An update that the holder writes when it renews or releases its lease.
 #[derive(Clone, Debug)]
 pub struct LeaseUpdate {
-    /// The condition: it was not taken since.
+    /// The holder's fencing token. The update applies only if it still matches.
     pub fence: i64,
-    /// Changes that were dealt with; never fewer than were written before.
+    /// Number of changes processed; never less than the stored value.
     pub done: i64,
-    /// How often more changes were missed.
+    /// Number of additional times that changes were missed.
     pub lost: i64,
-    /// Whether it is let go.
+    /// Whether to release the lease.
     pub free: bool,
-    /// Where to go on, if that is another place.
+    /// The new resume point, if it has advanced.
     pub token: Option<ResumePoint>,
 }
 
-/// A server, as it describes itself.
+/// Information from a server's `hello` response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
-    /// Its clock, Unix milliseconds.
+    /// The server's clock, in Unix milliseconds.
     pub now_ms: i64,
-    /// Whether it has change streams: it is of a replica set, or a router to some.
+    /// Whether the server supports change streams: it is a replica set member or a `mongos` router.
     pub has_change_streams: bool,
 }
 
-/// Why a session was not read.
+/// Error reading a session from MongoDB.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum MongoSessionError {
-    /// MongoDB did not answer as it should.
+    /// The MongoDB operation failed.
     #[error(transparent)]
     Mongo(#[from] MongoError),
-    /// The session's document is not one that is understood.
+    /// The session's document cannot be parsed.
     #[error("a session's document cannot be read: {0}")]
     Malformed(#[from] MalformedSession),
 }
 
-/// Why changes of sessions cannot be told.
+/// Error watching the sessions collection.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SessionWatchError {
-    /// The server has no change streams, or the user no right to one. Trying again soon is useless.
+    /// The server has no change streams, or the user may not open one. Retrying soon is pointless.
     #[error("{0}")]
     Unsupported(String),
-    /// What changed since the place to go on from is not known any more.
+    /// The changes since the resume point are no longer available.
     #[error("what changed meanwhile is not known any more")]
     HistoryLost,
-    /// MongoDB is in trouble; worth trying again.
+    /// A transient MongoDB error; worth retrying.
     #[error(transparent)]
     Mongo(MongoError),
 }
 
-/// What happened to sessions.
+/// A change in the sessions collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionChange {
     /// The document with this `_id` was deleted.
     Deleted(String),
-    /// Only its end was moved, to these unix milliseconds.
+    /// Only the session's expiry changed, to this time in Unix milliseconds.
     ExpiryChanged(String, u64),
-    /// Something else of it changed.
+    /// The document with this `_id` was inserted or changed in another way.
     Changed(String),
-    /// The collection was dropped or renamed: all are gone.
+    /// The collection was dropped or renamed, which ends all sessions.
     AllDeleted,
 }
 

@@ -1,4 +1,4 @@
-//! Whether a connection string can be one. Pure: neither name servers nor MongoDB are asked.
+//! PURE: validates a connection string, without DNS lookups or connections.
 
 use std::path::PathBuf;
 
@@ -7,13 +7,13 @@ use mongodb::options::{ConnectionString, Tls};
 
 use super::uri_options::{SanitizedUri, sanitize};
 
-/// Why a connection string is none. Does not quote it: it may hold a password.
+/// Error in a connection string. Messages never quote the string, as it may contain a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UriError {
-    /// The string is malformed, or has a refused or invalid option.
+    /// The string is malformed, or has a rejected or invalid option.
     #[error("{0}")]
     Malformed(String),
-    /// Neither it nor the configuration names a database.
+    /// Neither the connection string nor the configuration names a database.
     #[error(
         "no database is named. Where Node's driver takes `test`, write /test behind the hosts, or set \
          mongodb.database"
@@ -21,7 +21,7 @@ pub enum UriError {
     NoDatabase,
 }
 
-/// Reads a connection string; gives the database that it names, if it names one.
+/// Validates a connection string, and returns the database that it names, if any.
 pub fn parse_uri(uri: &str) -> Result<Option<String>, UriError> {
     let parsed = ConnectionString::parse(sanitize(uri)?.uri.as_str()).map_err(|error| {
         let detail = match *error.kind {
@@ -33,7 +33,7 @@ pub fn parse_uri(uri: &str) -> Result<Option<String>, UriError> {
     Ok(parsed.default_database)
 }
 
-/// The files that `tlsCAFile` and `tlsCertificateKeyFile` name.
+/// Returns the files named by `tlsCAFile` and `tlsCertificateKeyFile`.
 pub fn tls_files(uri: &str) -> [Option<PathBuf>; 2] {
     let parse = |sanitized: SanitizedUri| ConnectionString::parse(sanitized.uri.as_str()).ok();
     match sanitize(uri).ok().and_then(parse).and_then(|it| it.tls) {
@@ -47,7 +47,7 @@ pub fn uri_warnings(uri: &str) -> Vec<String> {
     sanitize(uri).map(|it| it.warnings).unwrap_or_default()
 }
 
-/// The driver's text, unless it quotes what stands before the hosts.
+/// Returns the driver's error message, or a generic one if it quotes the credentials.
 fn without_secrets(uri: &str, detail: String) -> String {
     let user_info = uri.split_once("://").map_or(uri, |(_, rest)| rest);
     let user_info = user_info.rsplit_once('@').map_or("", |(user, _)| user);

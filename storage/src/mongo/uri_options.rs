@@ -1,18 +1,20 @@
-//! PURE: the options of a connection string. It is often the application's own, so an option that is
-//! harmless to leave out must not stop the node, and none may weaken streams or logout.
+//! PURE: filters the options of a connection string.
+//!
+//! The string is often copied from the application, so an option that is harmless to ignore must
+//! not stop the node, and no option may weaken change streams or logout.
 //!
 //! The options are those of MongoDB's specification, `source/uri-options/uri-options.md`.
 
 use super::UriError;
 
-/// The fewest connections with which streams and sessions do not starve each other: a change stream
-/// holds one while it waits.
+/// Smallest pool with which streams and sessions do not starve each other: a change stream holds a
+/// connection while it waits.
 const MIN_POOL_SIZE: u64 = 10;
-/// The range of `heartbeatFrequencyMS`: from the specification's minimum to its default. After an
-/// election, the new primary may be unknown for so long.
+/// Allowed range of `heartbeatFrequencyMS`: from the specification's minimum to its default. After
+/// an election, the new primary may be unknown for that long.
 const HEARTBEAT_RANGE_MS: (u64, u64) = (500, 10_000);
 
-/// A connection string as the driver gets it.
+/// A connection string as passed to the driver, with warnings about changed options.
 pub(super) struct SanitizedUri {
     pub(super) uri: String,
     pub(super) warnings: Vec<String>,
@@ -20,7 +22,7 @@ pub(super) struct SanitizedUri {
 
 enum OptionPolicy {
     Use,
-    /// The node does what it says without it.
+    /// The option requests what the node does anyway.
     Redundant,
     Ignore(&'static str),
     Clamp(u64),
@@ -59,7 +61,7 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
                 value.to_string()
             }
             OptionPolicy::Refuse(reason) => return Err(refused(reason)),
-            // It may be what follows a ? in a password, and must not be quoted.
+            // This may be the rest of a password that contains `?`, so it must not be quoted.
             OptionPolicy::Unknown if query.contains('@') => return Err(malformed()),
             OptionPolicy::Unknown if concerns_security(&key) => {
                 return Err(refused("it is not supported, and concerns security"));
@@ -95,7 +97,7 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
     Ok(SanitizedUri { uri, warnings })
 }
 
-/// `key` is in lower case.
+/// Decides how to treat an option. `key` must be in lower case.
 fn policy_for(key: &str, value: &str) -> OptionPolicy {
     use OptionPolicy::{Clamp, Ignore, Redundant, Refuse, Use};
     match (key, value, value.parse::<u64>()) {
@@ -114,7 +116,7 @@ fn policy_for(key: &str, value: &str) -> OptionPolicy {
         ("authmechanism", ..) => {
             Refuse("supported are SCRAM-SHA-256, SCRAM-SHA-1, MONGODB-X509, MONGODB-OIDC and PLAIN")
         }
-        // The driver would quote it, and it may be a token.
+        // The driver's error would quote the value, which may be a token.
         ("authmechanismproperties", ..)
             if !value
                 .split(',')
@@ -200,7 +202,7 @@ mod tests {
         sanitized.map_or_else(|error| error.to_string(), |it| it.warnings.join("; "))
     }
 
-    /// Each option in the table of MongoDB's specification of URI options.
+    /// Covers every option in MongoDB's specification of URI options.
     #[test]
     fn every_option_is_used_or_reported() {
         let used = "appname=a@b authMechanism=SCRAM-SHA-256 authMechanism=DEFAULT authSource=admin \

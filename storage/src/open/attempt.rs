@@ -1,5 +1,6 @@
-//! One try at opening sled, on a thread of its own, because sled may hang or panic on damage. A
-//! thread that hangs is left behind with the lock; the process is about to end anyway.
+//! One attempt to open sled, on a separate thread because sled may hang or panic on corruption.
+//!
+//! A hung thread is abandoned with the lock; the process is about to exit anyway.
 
 use std::io;
 use std::sync::Arc;
@@ -26,23 +27,23 @@ use crate::{
     journal::{LoadError, RecoveryMode},
 };
 
-/// What sled may keep in memory: rows are kept there already.
+/// Size of sled's cache. It is small because all rows are in memory already.
 const SLED_CACHE_BYTES: u64 = 1 << 20;
 
-/// How an attempt failed.
+/// Error of one attempt to open a store.
 #[derive(Debug)]
 pub(crate) enum AttemptError {
-    /// The data is not what it was.
+    /// The data is corrupt.
     Corrupt(Corruption),
-    /// Something that says nothing about the data.
+    /// An error that does not indicate corruption.
     Other(OpenError),
 }
 
-/// What was found.
+/// Details of detected corruption.
 #[derive(Debug)]
 pub(crate) struct Corruption {
     pub(crate) detail: String,
-    /// sled never came back from a read, and still has the store open.
+    /// Whether a read never returned, so that sled still has the store open.
     pub(crate) hung: bool,
 }
 
@@ -79,10 +80,10 @@ impl From<StoreError> for AttemptError {
     }
 }
 
-/// A store that came up, all of which was read.
+/// A store that was opened and read completely.
 pub(crate) struct LoadedStore {
     pub(crate) trees: Trees,
-    /// It held nothing.
+    /// Whether the store was empty.
     pub(crate) fresh: bool,
 }
 
@@ -91,12 +92,12 @@ enum OpenProgress {
     Done(Box<Result<LoadedStore, AttemptError>>),
 }
 
-/// What is known before.
+/// Expectations about a store, derived from its state file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expectations {
-    /// The store had rows before, so one without any is damaged.
+    /// Whether the store had rows before, so that an empty one is corrupt.
     pub(crate) has_rows: bool,
-    /// What of its files is lived with.
+    /// The kind of journal damage to tolerate.
     pub(crate) recovery_mode: RecoveryMode,
 }
 
@@ -124,16 +125,16 @@ pub(crate) fn attempt(
                 &progress,
             )
         });
-        // Before the answer, so that whoever is told of a failure can try again at once.
+        // Release the lock before reporting, so that a failed attempt can be retried immediately.
         drop(lock);
-        // Nobody listens after a deadline; then the store is dropped here.
+        // After a timeout the receiver is gone, and the store is dropped here.
         let _ = progress_tx.send(OpenProgress::Done(Box::new(outcome)));
     });
     spawned.map_err(io_error("start a thread for", &files.root))?;
     wait(config, &progress_rx, &progress)
 }
 
-/// Waits until sled is open, and then as long as it gets on.
+/// Waits until sled is open, and then for as long as loading makes progress.
 fn wait(
     config: &StoreConfig,
     progress_rx: &Receiver<OpenProgress>,
@@ -165,7 +166,7 @@ fn open_and_load(
 ) -> Result<LoadedStore, AttemptError> {
     let health = Arc::new(StorageHealth::new(config.min_free_bytes));
     let mut db = open_sled(files)?;
-    // The receiver is there until a deadline has passed, and then nobody needs to know.
+    // The receiver is gone only after a timeout.
     let _ = progress_tx.send(OpenProgress::Opened);
     let format = meta::read_format(&db)?;
     if let Some(newer) = format.filter(|format| *format > u64::from(FORMAT_VERSION)) {
@@ -204,7 +205,8 @@ fn upgrade_error(files: &StorePaths, error: UpgradeError) -> AttemptError {
     }
 }
 
-/// Waits for sled's own lock, as threads of an earlier handle of this process may linger on it.
+/// Opens sled, retrying while its lock is held: threads of an earlier handle in this process may
+/// still be exiting.
 fn open_sled(files: &StorePaths) -> Result<sled::Db, AttemptError> {
     let sled = sled_config(files);
     let started = Instant::now();
@@ -218,13 +220,14 @@ fn open_sled(files: &StorePaths) -> Result<sled::Db, AttemptError> {
     }
 }
 
-/// sled as it is always opened: it writes nothing in the background (see [`crate::embedded::writer`]).
+/// Returns sled's configuration, with background flushing disabled (see
+/// [`crate::embedded::writer`]).
 pub(crate) fn sled_config(files: &StorePaths) -> sled::Config {
     let sled = sled::Config::new().path(files.sled());
     sled.flush_every_ms(None).cache_capacity(SLED_CACHE_BYTES)
 }
 
-/// The data is not as it was written, or something around it is wrong.
+/// Converts a `LoadError` into corruption or an I/O error.
 fn load_error(files: &StorePaths, error: LoadError) -> AttemptError {
     match error {
         LoadError::Corrupt(detail) => Corruption::new(detail).into(),
@@ -256,7 +259,8 @@ fn unsupported_format(files: &StorePaths, found: String) -> AttemptError {
     .into()
 }
 
-/// sled has no variant for it. Our own lock is held by now, so it is another sled, or a leftover.
+/// Returns whether sled failed to take its own lock, for which it has no error variant. Our lock is
+/// held by now, so the holder is another sled instance or a leftover thread.
 fn is_locked(error: &sled::Error) -> bool {
     let text = "could not acquire lock";
     matches!(error, sled::Error::Io(error) if error.to_string().starts_with(text))

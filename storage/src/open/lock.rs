@@ -1,5 +1,5 @@
-//! The lock that keeps two processes off one store. sled has one too, but its error does not say
-//! that it was the lock.
+//! File lock that keeps two processes from opening the same store. sled has a lock too, but its
+//! error cannot be told apart from others.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -10,24 +10,24 @@ use std::time::{Duration, Instant};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-/// How long sled's background threads may hold on to its log after the last handle is gone.
+/// Time for which sled's background threads may keep its log locked after the last handle is
+/// dropped.
 pub(crate) const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a lock that nobody means to hold may stay: by a process that is just ending, or by a
-/// child between fork and exec, which shares its parent's locks.
+/// Time to wait for a transient lock holder: an exiting process, or a child between fork and exec,
+/// which shares its parent's locks.
 const STORE_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Between two tries.
 pub(crate) const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Held while the store is open; its drop, or the process's death, frees it.
+/// Held while the store is open. Released on drop, or when the process dies.
 #[derive(Debug)]
 pub(crate) struct StoreLock(Mutex<File>);
 
-/// Why the lock was not taken.
+/// Error acquiring the store's lock.
 #[derive(Debug)]
 pub(crate) enum LockError {
-    /// By another handle; the process that wrote its id into the file.
+    /// Another handle holds the lock. Contains its process id, if readable.
     Held(Option<u32>),
     Io(io::Error),
 }
@@ -49,7 +49,7 @@ impl StoreLock {
         Ok(StoreLock(Mutex::new(file)))
     }
 
-    /// Keeps others of this process off the small files in the folder, while it is held.
+    /// Serializes writes to the side files within this process, while the guard is held.
     pub(crate) fn lock_side_files(&self) -> MutexGuard<'_, File> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -67,7 +67,7 @@ fn read_pid(file: &mut File) -> Option<u32> {
     text.trim().parse().ok()
 }
 
-/// Waits until nobody holds sled's lock on its log, as long as sled's threads may take to end.
+/// Waits until sled's lock on its log is released, up to `SLED_LOCK_TIMEOUT`.
 pub(crate) fn wait_for_sled_unlock(log: &Path) -> io::Result<()> {
     let is_free = match File::open(log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => true,
@@ -77,7 +77,7 @@ pub(crate) fn wait_for_sled_unlock(log: &Path) -> io::Result<()> {
     is_free.then_some(()).ok_or_else(held)
 }
 
-/// Tries to lock, for a while.
+/// Tries to lock `file` until `timeout`. Returns whether it succeeded.
 fn try_lock_for(file: &File, timeout: Duration) -> io::Result<bool> {
     let started = Instant::now();
     loop {

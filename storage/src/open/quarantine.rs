@@ -1,8 +1,8 @@
-//! Copies of damaged stores, made before anything is done to them.
+//! Saves a copy of a corrupt store before any repair.
 //!
-//! The copy is made as `<store>.keeping` and renamed when it is whole and fsynced, so an
-//! interrupted one is never taken for a copy. Its name goes into the store's `damaged` file, so
-//! that a process that is started again and again keeps one copy of one damage, not one per start.
+//! The copy is written as `<store>.keeping` and renamed once it is complete and synced, so an
+//! interrupted copy is never mistaken for a good one. Its name is recorded in the store's `damaged`
+//! file, so that a restart loop saves one copy per corruption rather than one per start.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -20,25 +20,25 @@ use crate::files::{
 };
 use crate::open::{StoreConfig, io_error, recv_while_progressing};
 
-/// Copies that stay; older ones are removed.
+/// Number of copies retained. Older ones are removed.
 const MAX_COPIES: usize = 2;
 
-/// Copied between two looks at the progress.
+/// Bytes copied between two progress updates.
 const COPY_CHUNK_BYTES: u64 = 8 << 20;
 
-/// The copy that an earlier start made of this very damage, if it is still there.
+/// Returns the copy that an earlier start saved for the current corruption, if it still exists.
 pub(crate) fn existing_copy(files: &StorePaths) -> Option<PathBuf> {
     let name = fs::read_to_string(files.damaged_marker()).ok()?;
     let copy_path = files.root.with_file_name(name.trim());
     (is_copy_of(files, &copy_path) && copy_path.is_dir()).then_some(copy_path)
 }
 
-/// Removes what a start that was killed while copying has left.
+/// Removes the partial copy left by an interrupted start.
 pub(crate) fn remove_unfinished(files: &StorePaths) -> io::Result<()> {
     remove_dir_if_exists(&files.sibling(".keeping"))
 }
 
-/// Copies the store aside, if there is room, and notes the copy in the store.
+/// Copies the store aside, if there is enough disk space, and records the copy's name in the store.
 pub(crate) fn save_copy(
     config: &StoreConfig,
     files: &StorePaths,
@@ -78,7 +78,8 @@ fn finish(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {
     Ok(copy_path)
 }
 
-/// A name that says when; a second damage within one second gets a longer one, which sorts later.
+/// Returns a timestamped path for a copy. A second copy within one second gets a longer name, which
+/// sorts later.
 fn unused_copy_path(files: &StorePaths) -> PathBuf {
     let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let stamp = now.replace(['-', ':'], "");
@@ -89,7 +90,7 @@ fn unused_copy_path(files: &StorePaths) -> PathBuf {
     copy_path
 }
 
-/// The copies that were kept, oldest first: their names sort by time.
+/// Returns the saved copies, oldest first.
 pub(crate) fn copies(files: &StorePaths) -> io::Result<Vec<PathBuf>> {
     let mut copies = Vec::new();
     for entry in fs::read_dir(files.root.parent().unwrap_or(&files.root))? {
@@ -106,7 +107,7 @@ fn is_copy_of(files: &StorePaths, path: &Path) -> bool {
     path.starts_with(prefix.as_os_str().as_encoded_bytes())
 }
 
-/// Files of a store that a copy of it has no use for.
+/// Returns whether a file is omitted from the copy.
 fn is_excluded(path: &Path) -> bool {
     path.file_name()
         .is_some_and(|name| name == "lock" || name == "damaged")
@@ -126,8 +127,8 @@ fn dir_size(dir: &Path) -> io::Result<u64> {
     Ok(size)
 }
 
-/// Copies on a thread, and gives up on it when it makes no progress for as long as `patience`: a
-/// disk that hangs must not hang the start. `work` counts what it has copied.
+/// Runs `work` on a separate thread, and gives up if it makes no progress for `timeout`: a hung
+/// disk must not block startup. `work` reports progress through its counter.
 fn run_with_stall_timeout(
     timeout: Duration,
     work: impl FnOnce(&AtomicU64) -> io::Result<()> + Send + 'static,
@@ -137,7 +138,7 @@ fn run_with_stall_timeout(
     let thread_copied = copied.clone();
     let thread = Builder::new().name("tidings-store-keep".to_owned());
     thread.spawn(move || {
-        // The receiver is gone only after we were given up on.
+        // The receiver is gone only after a timeout.
         let _ = done.send(work(&thread_copied));
     })?;
     match recv_while_progressing(&outcome, timeout, &copied) {

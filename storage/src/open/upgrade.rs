@@ -1,16 +1,15 @@
-//! Upgrade of a store that has an earlier format.
+//! Migrates a store of an earlier format to the current one.
 //!
-//! | module | what it is |
+//! | module | source format |
 //! |---|---|
-//! | `first` | format 1, where all tables were in sled, a row for a row |
-//! | `second` | format 2, where what comes and goes was in journals |
+//! | `v1` | format 1: all tables in sled, one sled row per row |
+//! | `v2` | format 2: short-lived rows in journals |
 //!
 //! Format 3 lacks only the tables `cookie_secrets` and `versions`, and is opened in place.
 //!
-//! What changes is written beside the old store and synced; one rename says that it is whole; then its parts
-//! take the places of the old ones, and a start that is cut short there is taken up by the next. Until that
-//! rename the old store is as it was. A program that knows only earlier formats says from then on that it is
-//! too old.
+//! The new files are written next to the old ones and synced, and one rename commits the migration.
+//! They then replace the old files; if that is interrupted, the next start completes it. Before the
+//! rename the old store is unchanged. After it, older releases reject the store as too new.
 
 #[cfg(test)]
 mod tests;
@@ -29,15 +28,15 @@ use crate::files::{
 use crate::journal::{LoadError, RecoveryMode};
 pub(super) use v2::remove_old_journals;
 
-/// How much room new rows may take on the disk, as a multiple of their own length, while they are written.
+/// Peak disk usage of migrated rows, as a multiple of their size.
 const SPACE_AMPLIFICATION: u64 = 4;
 
-/// Why a store was not upgraded.
+/// Error migrating a store.
 #[derive(Debug)]
 pub(super) enum UpgradeError {
-    /// The old one is not as it was written, or cannot be read.
+    /// The old store is corrupt or unreadable.
     ReadOld(LoadError),
-    /// The new one cannot be written.
+    /// The new store cannot be written.
     WriteNew(StoreError),
 }
 
@@ -53,21 +52,21 @@ impl From<io::Error> for UpgradeError {
     }
 }
 
-/// The old store, and where the new one is written.
+/// Source and destination of a migration.
 struct Migration<'a> {
     old: &'a sled::Db,
     from: &'a StorePaths,
     to: &'a StorePaths,
     /// Bytes that must stay free.
     min_free: u64,
-    /// What is lived with.
+    /// The kind of journal damage to tolerate.
     recovery_mode: RecoveryMode,
-    /// Called as long as it gets on.
+    /// Called periodically as the migration advances.
     on_progress: &'a dyn Fn(),
 }
 
 impl Migration<'_> {
-    /// Whether there is room for rows of so many bytes.
+    /// Checks that there is enough disk space for `bytes` of rows.
     fn check_free_space(&self, bytes: usize) -> Result<(), StoreError> {
         let free = free_bytes(&self.to.root)?;
         let needed = self
@@ -80,7 +79,7 @@ impl Migration<'_> {
     }
 }
 
-/// Writes the new store. `moves` is called as long as it gets on.
+/// Migrates the store to the current format. Calls `on_progress` as it advances.
 pub(super) fn upgrade(
     old: sled::Db,
     format: u64,
@@ -110,7 +109,7 @@ pub(super) fn upgrade(
     let copied = copied.and_then(|()| Ok(sync_sled(&unfinished)?));
     drop(old);
     if copied.is_err() {
-        // What is left of it says what it is by its name, and goes before the next try.
+        // Any leftover is recognizable by its name, and is removed before the next attempt.
         let _ = remove_dir_if_exists(&unfinished.root);
     }
     copied?;
@@ -121,13 +120,13 @@ pub(super) fn upgrade(
     Ok(remove_old_journals(files)?)
 }
 
-/// Waits until nobody writes to sled's files any more, and takes them to the disk.
+/// Waits until sled has released its files, then syncs them.
 pub(crate) fn sync_sled(files: &StorePaths) -> io::Result<()> {
     wait_for_sled_unlock(&files.sled_log())?;
     sync_dir_contents(&files.sled())
 }
 
-/// Puts the parts of a new store that is whole in the places of the old one's, if there is one.
+/// Moves the files of a committed migration into place, if there is one.
 pub(super) fn finish(files: &StorePaths) -> io::Result<()> {
     let parts = match fs::read_dir(files.upgraded()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -1,6 +1,7 @@
-//! Calls of the store, by what they are about. *Durable* means: once answered, it survives `kill
-//! -9`; a power cut within the next quarter of a second can still take it, as files are synced only
-//! that often.
+//! The store's public calls, grouped by table.
+//!
+//! *Durable* means that a write survives `kill -9` once the call has returned. A power loss within
+//! the next 250 ms can still lose it, as files are synced only that often.
 
 use super::{Reply, Store, thread::CallKind};
 use crate::{
@@ -23,10 +24,11 @@ use crate::{
 pub(super) const DURABLE_PUT: CallKind = CallKind::Put { durable: true };
 pub(super) const DURABLE_REMOVE: CallKind = CallKind::Remove { durable: true };
 
-/// Rows that one call goes through where there may be any number: others wait for about a millisecond.
+/// Maximum rows that one call processes in an unbounded operation. Other calls wait about a
+/// millisecond for it.
 pub(super) const MAX_ROWS_PER_CALL: usize = 512;
 
-/// What the calls for rows of several kinds have in common.
+/// Helpers shared by the calls for several tables.
 impl Store {
     fn get<T: Decode + Send + 'static>(&self, kind: TableKind, key: &str) -> Reply<'_, Option<T>> {
         let key = key.to_owned();
@@ -41,7 +43,7 @@ impl Store {
             let remove = |trees: &mut Trees| trees.remove(table.kind(), key.as_bytes());
             match exists {
                 true => accounts::write_versioned(ctx.trees, table, &key, now_ms, remove),
-                // Another call may have removed it: this one, too, waits until that is durable.
+                // Another call may have just removed it. Wait until that removal is durable.
                 false => remove(ctx.trees),
             }
             Ok(exists)
@@ -58,8 +60,8 @@ impl Store {
         })
     }
 
-    /// All of what may be very many, a portion in each call: `page` reads those after a key, and `key` says
-    /// which one a row has.
+    /// Reads all rows of a possibly large table, one batch per call. `page` reads the rows after a
+    /// key, and `key` returns a row's key.
     pub(super) fn read_all_pages<T: Send + 'static>(
         &self,
         key: fn(&T) -> &[u8],
@@ -83,42 +85,42 @@ impl Store {
 
 /// Users, admins, API keys and cookie secrets. `now_ms` orders a change among those of other nodes.
 impl Store {
-    /// Stores a user, in the place of one with the same name. Durable.
+    /// Inserts or replaces a user. Durable.
     pub fn put_user(&self, user: User, now_ms: u64) -> Reply<'_, ()> {
         self.put_login(AccountTable::Users, "user", user, now_ms)
     }
 
-    /// The user of this name.
+    /// Returns the user with this name.
     pub fn user(&self, name: &str) -> Reply<'_, Option<User>> {
         self.get(TableKind::User, name)
     }
 
-    /// Removes a user; says whether there was one. Durable. Their sessions stay.
+    /// Removes a user, but not their sessions. Returns whether the user existed. Durable.
     pub fn delete_user(&self, name: &str, now_ms: u64) -> Reply<'_, bool> {
         self.delete(AccountTable::Users, name, now_ms)
     }
 
-    /// All users, ordered by name.
+    /// Returns all users, ordered by name.
     pub fn users(&self) -> Reply<'_, Vec<User>> {
         self.list(TableKind::User, |user: &User| user.name.as_bytes())
     }
 
-    /// Stores an admin, in the place of one with the same name. Durable.
+    /// Inserts or replaces an admin. Durable.
     pub fn put_admin(&self, admin: User, now_ms: u64) -> Reply<'_, ()> {
         self.put_login(AccountTable::Admins, "admin", admin, now_ms)
     }
 
-    /// The admin of this name.
+    /// Returns the admin with this name.
     pub fn admin(&self, name: &str) -> Reply<'_, Option<User>> {
         self.get(TableKind::Admin, name)
     }
 
-    /// Removes an admin; says whether there was one. Durable.
+    /// Removes an admin. Returns whether the admin existed. Durable.
     pub fn delete_admin(&self, name: &str, now_ms: u64) -> Reply<'_, bool> {
         self.delete(AccountTable::Admins, name, now_ms)
     }
 
-    /// All admins, ordered by name.
+    /// Returns all admins, ordered by name.
     pub fn admins(&self) -> Reply<'_, Vec<User>> {
         self.list(TableKind::Admin, |admin: &User| admin.name.as_bytes())
     }
@@ -139,7 +141,7 @@ impl Store {
         })
     }
 
-    /// Stores an API key, in the place of one with the same id. Durable.
+    /// Inserts or replaces an API key. Durable.
     pub fn put_key(&self, key: ApiKey) -> Reply<'_, ()> {
         self.write(key.check(), DURABLE_PUT, move |ctx| {
             let put = |trees: &mut Trees| keys::put(trees, &key);
@@ -148,17 +150,17 @@ impl Store {
         })
     }
 
-    /// The API key with this id.
+    /// Returns the API key with this id.
     pub fn key(&self, id: &str) -> Reply<'_, Option<ApiKey>> {
         self.get(TableKind::ApiKey, id)
     }
 
-    /// Removes an API key; says whether there was one. Durable.
+    /// Removes an API key. Returns whether it existed. Durable.
     pub fn delete_key(&self, id: &str, now_ms: u64) -> Reply<'_, bool> {
         self.delete(AccountTable::Keys, id, now_ms)
     }
 
-    /// All API keys, ordered by id.
+    /// Returns all API keys, ordered by id.
     pub fn keys(&self) -> Reply<'_, Vec<ApiKey>> {
         self.list(TableKind::ApiKey, |key: &ApiKey| key.id.as_bytes())
     }
@@ -174,17 +176,18 @@ impl Store {
         })
     }
 
-    /// Returns the generated cookie secrets, ordered by fingerprint. A cluster has about one for each node that it
-    /// began with.
+    /// Returns the generated cookie secrets, ordered by fingerprint. A cluster has about one for
+    /// each node that it began with.
     pub fn secrets(&self) -> Reply<'_, Vec<Vec<u8>>> {
         self.read(|ctx| ctx.trees.page(TableKind::Secret, None, MAX_ROWS_PER_CALL))
     }
 }
 
-/// Counters, and who is connected, as an application is told.
+/// Rate-limit counters, and the connection records for hooks.
 impl Store {
-    /// Stores counters, in the place of those with the same keys. Not durable: the process's death
-    /// may lose what was stored in the last second, or more while very much is written. On an error some may be stored.
+    /// Inserts or replaces counters. On an error, some may have been stored.
+    ///
+    /// Not durable: a crash may lose the last second of writes, or more under heavy load.
     pub fn save_counters(&self, counters: Vec<CounterRow>) -> Reply<'_, ()> {
         let counters = counters.into_iter();
         let counters = counters.map(|(key, value, ends_ms)| (key, Some((value, ends_ms))));
@@ -192,7 +195,7 @@ impl Store {
         self.apply_changes(TableKind::Counter, labels, counters.collect(), false)
     }
 
-    /// All counters that are kept, ordered by key; those that have ended too, until a sweep.
+    /// Returns all counters, ordered by key, including expired ones that have not been swept.
     pub fn counters(&self) -> Reply<'_, Vec<KeyValue>> {
         Box::pin(async move {
             let rows = self.list_opaque(TableKind::Counter).await?.into_iter();
@@ -200,8 +203,8 @@ impl Store {
         })
     }
 
-    /// Stores stays by their keys, each with the time until which it matters, and removes those without a
-    /// value. Durable.
+    /// Stores connection records with their expiry times, and removes those without a value.
+    /// Durable.
     pub fn update_connections(&self, connections: Vec<RowChange>) -> Reply<'_, ()> {
         self.apply_changes(
             TableKind::Connection,
@@ -211,12 +214,13 @@ impl Store {
         )
     }
 
-    /// All stays, ordered by key.
+    /// Returns all connection records, ordered by key.
     pub fn connections(&self) -> Reply<'_, Vec<ConnectionRecord>> {
         self.list_opaque(TableKind::Connection)
     }
 
-    /// Makes changes, a portion in each call. `texts` is what errors call a key and a value.
+    /// Applies changes to an opaque table, one batch per call. `labels` names a key and a value in
+    /// errors.
     fn apply_changes(
         &self,
         kind: TableKind,
@@ -256,7 +260,7 @@ impl Store {
 
 /// The log of recoverable rooms, the slot table and the roster.
 impl Store {
-    /// Applies a batch, all of it or nothing. Durable if the batch says so.
+    /// Applies a batch atomically. Durable if `batch.durable` is set.
     pub fn commit_log(&self, batch: LogBatch) -> Reply<'_, ()> {
         let only_removes = batch.put.is_empty() && batch.state.iter().all(|(_, v)| v.is_none());
         let effect = CallKind::History {
@@ -268,17 +272,17 @@ impl Store {
         })
     }
 
-    /// Everything the log holds, ordered.
+    /// Returns the whole log, in order.
     pub fn load_log(&self) -> Reply<'_, LogDump> {
         self.read(|ctx| log::load(ctx.trees))
     }
 
-    /// The slot table as last put. Its bytes are checked: damage is an error, not `None`.
+    /// Returns the stored slot table. A checksum mismatch is an error, not `None`.
     pub fn slot_table(&self) -> Reply<'_, Option<Vec<u8>>> {
         self.read(|ctx| SLOTS_FILE.read(ctx.files))
     }
 
-    /// Replaces the slot table. Once answered it survives a power cut.
+    /// Replaces the slot table. It survives a power loss once this returns.
     pub fn put_slot_table(&self, table: Vec<u8>) -> Reply<'_, ()> {
         Box::pin(async move {
             check_value("slot table", &table)?;
@@ -287,12 +291,12 @@ impl Store {
         })
     }
 
-    /// The roster of the cluster's nodes as last put. Its bytes are checked.
+    /// Returns the stored roster of the cluster's nodes. A checksum mismatch is an error.
     pub fn roster(&self) -> Reply<'_, Option<Vec<u8>>> {
         self.read(|ctx| ROSTER_FILE.read(ctx.files))
     }
 
-    /// Replaces the roster. Once answered it survives a power cut.
+    /// Replaces the roster. It survives a power loss once this returns.
     pub fn put_roster(&self, roster: Vec<u8>) -> Reply<'_, ()> {
         Box::pin(async move {
             check_value("roster", &roster)?;
@@ -301,8 +305,8 @@ impl Store {
         })
     }
 
-    /// Writes a small file beside the storage thread, as that waits for the disk. One at a time, and the
-    /// folder stays locked until it is done.
+    /// Writes a side file off the storage thread, because it waits for an fsync. Writes are
+    /// serialized, and the store stays locked until they finish.
     async fn write_side_file(
         &self,
         write: impl FnOnce(&StorePaths) -> Result<(), StoreError> + Send + 'static,
@@ -317,21 +321,21 @@ impl Store {
         let written = tokio::select! {
             biased;
             written = written => written,
-            // The disk hangs: whoever counts on the file must know.
+            // The disk hangs. The caller relies on this file and must get an error.
             () = self.wait_until_unavailable() => return Err(self.unavailable_error()),
         };
         written.unwrap_or_else(|error| Err(StoreError::failed(error)))
     }
 }
 
-/// Single values, and the sweep.
+/// Metadata values, and the expiry sweep.
 impl Store {
-    /// The value of this name.
+    /// Returns the metadata value for `key`.
     pub fn meta(&self, key: &str) -> Reply<'_, Option<Vec<u8>>> {
         self.get(TableKind::Meta, key)
     }
 
-    /// Stores a value by name. Durable.
+    /// Stores a metadata value. Durable.
     pub fn put_meta(&self, key: &str, value: Vec<u8>) -> Reply<'_, ()> {
         let checked = check_key("meta key", key.as_bytes());
         let checked = checked.and(check_value("meta value", &value));
@@ -342,9 +346,10 @@ impl Store {
         })
     }
 
-    /// Removes sessions that expired more than an hour before `now_ms`, and counters, revocations
-    /// and sessions of MongoDB's that ended before it, looking at no more than `limit` rows. Not durable: a row that comes
-    /// back after a crash is swept again.
+    /// Removes up to `limit` expired rows: sessions that expired more than an hour before `now_ms`,
+    /// and other expiring rows that expired before it.
+    ///
+    /// Not durable: a row that reappears after a crash is swept again.
     pub fn sweep(&self, now_ms: u64, limit: usize) -> Reply<'_, SweepStats> {
         let effect = CallKind::Remove { durable: false };
         self.write(Ok(()), effect, move |ctx| {

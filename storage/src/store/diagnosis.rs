@@ -1,58 +1,57 @@
-//! PURE: the verdict on a storage thread that does not work: it may come back by itself, or only a
-//! restart helps.
+//! PURE: diagnoses whether a stalled or failed store may recover, or needs a restart.
 //!
-//! A thread that stands still may wait for its disk: then a restart would wait for it as well, and
-//! cost the clients that are connected. So the disk is asked beside it, again and again. If it
-//! answers each time and the thread has still not moved, it is not the disk. Looks and answers are
-//! counted and not time: a pause of the whole process is one look, and a slow disk, which answers
-//! seldom, gives the thread as much more time as it takes itself.
+//! A stalled thread may be waiting for its disk. A restart would then block as well, and disconnect
+//! all clients for nothing. The disk is therefore probed repeatedly: if every probe succeeds and
+//! the thread is still stalled, the disk is not the cause.
+//!
+//! Checks and probes are counted instead of time. A suspended process thus counts as one check, and
+//! a slow disk extends the thread's time in proportion.
 
 use crate::health::StorageFault;
 
-/// How often the disk has to answer beside a thread that does not move. With an answer at each look
-/// the thread has then stood still for ten seconds.
+/// Successful probes during a stall after which a restart is needed. With one probe per check, the
+/// thread has then been stalled for ten seconds.
 const PROBES_BEFORE_RESTART: u32 = 10;
 
-/// Looks without an answer after which the disk is said to hang.
+/// Checks without a probe result after which the disk is reported as hung.
 const DISK_HANG_CHECKS: u32 = 6;
 
-/// What the disk has said since the last look.
+/// Result of the disk probe since the last check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ProbeResult {
-    /// Nothing; or it was not asked.
+    /// The probe is still running, or none was started.
     Pending,
-    /// It has written something through.
+    /// The probe file was written and synced.
     Succeeded,
-    /// It would not; says why.
+    /// The probe failed, for this reason.
     Failed(String),
 }
 
-/// What is to be made of it.
+/// The watchdog's assessment of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Diagnosis {
-    /// The store does its work.
+    /// The store is working.
     Healthy,
-    /// It does not, and it is not known yet whether that is the disk's fault.
+    /// The store is not working, and it is not known yet whether the disk is the cause.
     Undetermined,
-    /// The disk does not work, says how: a restart would not help.
+    /// The disk is not working, as described, so a restart would not help.
     DiskFault(String),
-    /// The disk works: only a restart helps.
+    /// The disk works, so only a restart helps.
     NeedsRestart,
 }
 
-/// What is known since the trouble began.
+/// Probe results accumulated since the fault began.
 #[derive(Debug, Default)]
 pub(crate) struct StallDiagnoser {
-    /// How often the disk has written something through.
     successful_probes: u32,
-    /// Looks since it last answered.
+    /// Checks since the last probe result.
     pending_checks: u32,
-    /// Why it last refused, if it has not written anything since.
+    /// Error of the last probe, unless one has succeeded since.
     probe_error: Option<String>,
 }
 
 impl StallDiagnoser {
-    /// Takes what was seen at one look.
+    /// Records one watchdog check and returns the diagnosis.
     pub(crate) fn update(
         &mut self,
         fault: Option<StorageFault<'_>>,
@@ -102,7 +101,7 @@ mod tests {
     const STALLED: Option<StorageFault<'_>> = Some(StorageFault::ThreadStalled(Duration::ZERO));
     const FAILED: Option<StorageFault<'_>> = Some(StorageFault::Failed("full"));
 
-    /// The verdicts, each with how many looks in a row came to it.
+    /// Returns the resulting diagnoses, run-length encoded.
     fn diagnose_all(
         checks: impl IntoIterator<Item = (Option<StorageFault<'static>>, ProbeResult)>,
     ) -> Vec<(Diagnosis, u32)> {

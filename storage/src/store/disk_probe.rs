@@ -1,6 +1,7 @@
-//! A test of the disk, beside a storage thread that does not work: a small file in the store's
-//! folder is written through and removed. Each time on a thread of its own, so that a disk that
-//! hangs keeps that thread and nobody else.
+//! Disk probe for a stalled or failed store: writes, syncs and removes a small file in the store's
+//! directory.
+//!
+//! Each probe runs on a new thread, so that a hung disk blocks only that thread.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -12,19 +13,19 @@ use std::time::Duration;
 use crate::files::free_bytes;
 use crate::store::diagnosis::ProbeResult;
 
-/// What is written, in the store's folder. One that is left over is written anew.
+/// Name of the probe file in the store's directory. A leftover is overwritten.
 const PROBE_FILE: &str = "probe";
 
-/// Between two looks whether the disk keeps a thread.
+/// Interval between checks for threads blocked on the disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Asks the disk of one store.
+/// Probes the disk of one store.
 pub(crate) struct DiskProbe {
-    /// The store's folder.
+    /// The store's directory.
     root: PathBuf,
-    /// Bytes that must be free: with less a restart would not help.
+    /// Required free space. With less, a restart would not help.
     min_free: u64,
-    /// What was asked last, until it is answered. Nothing else is asked meanwhile.
+    /// The probe in flight. No other is started until it completes.
     pending: Option<Receiver<io::Result<()>>>,
 }
 
@@ -37,11 +38,11 @@ impl DiskProbe {
         }
     }
 
-    /// What the disk has said since the last look. Asks it again once it has.
+    /// Returns the result of the probe in flight, and starts the next one if it has completed.
     pub(crate) fn poll(&mut self) -> ProbeResult {
         let result = match self.pending.as_ref().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return ProbeResult::Pending,
-            // It was not asked, or there was no thread to ask it.
+            // No probe was started, or its thread could not be spawned.
             None | Some(Err(TryRecvError::Disconnected)) => ProbeResult::Pending,
             Some(Ok(Ok(()))) => ProbeResult::Succeeded,
             Some(Ok(Err(error))) => ProbeResult::Failed(error.to_string()),
@@ -50,7 +51,7 @@ impl DiskProbe {
         result
     }
 
-    /// What it says from here on to what was asked before counts no more.
+    /// Discards the result of the probe in flight.
     pub(crate) fn cancel(&mut self) {
         self.pending = None;
     }
@@ -60,14 +61,14 @@ impl DiskProbe {
         let (root, min_free) = (self.root.clone(), self.min_free);
         let thread = Builder::new().name("tidings-store-disk".to_owned());
         thread.spawn(move || {
-            // Nobody may want to know any more.
+            // The probe may have been cancelled.
             let _ = tx.send(probe_disk(&root, min_free));
         })?;
         Ok(rx)
     }
 }
 
-/// Returns once the disk has done what is asked of it, and keeps nobody else.
+/// Writes and syncs the probe file, then waits until no thread is blocked on the disk.
 fn probe_disk(root: &Path, min_free: u64) -> io::Result<()> {
     if free_bytes(root)? < min_free {
         return Err(io::ErrorKind::StorageFull.into());
@@ -76,7 +77,7 @@ fn probe_disk(root: &Path, min_free: u64) -> io::Result<()> {
     let mut file = File::create(&path)?;
     file.write_all(b"Does the disk work?\n")?;
     file.sync_all()?;
-    // Another that was forgotten may have done so before.
+    // A cancelled probe may have removed it already.
     let _ = fs::remove_file(&path);
     while has_thread_in_disk_wait() {
         std::thread::sleep(POLL_INTERVAL);
@@ -84,13 +85,14 @@ fn probe_disk(root: &Path, min_free: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a thread of this process waits for a disk inside the kernel. Such a thread cannot be
-/// ended, and the process neither: it would keep its ports and the store's lock, and serve nobody.
+/// Returns whether a thread of this process is in uninterruptible sleep (state `D`).
+///
+/// Such a process cannot exit: it would keep its ports and the store's lock without serving anyone.
 fn has_thread_in_disk_wait() -> bool {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
     threads.flatten().any(|thread| {
         let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        // The thread's name stands before it and may have anything in it.
+        // The state follows the thread's name, which may contain any character.
         let state = stat.rsplit(") ").next();
         state.is_some_and(|state| state.starts_with('D'))
     })
@@ -102,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// The first answer.
+    /// Polls until a probe completes.
     fn wait_for_result(disk: &mut DiskProbe) -> ProbeResult {
         let begun = Instant::now();
         loop {

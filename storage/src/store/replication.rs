@@ -1,4 +1,5 @@
-//! Calls by which nodes replicate sessions, revocations, users, admins, API keys and cookie secrets.
+//! Calls by which nodes replicate sessions, revocations, users, admins, API keys and cookie
+//! secrets.
 
 use super::{Reply, Store, thread::CallKind};
 use crate::embedded::{
@@ -8,8 +9,8 @@ use crate::embedded::{
     sessions::Session,
 };
 
-/// Name of the single value that is set once the store holds a cluster's rows. It is empty if the store has been
-/// synchronized, and not while its first copy is incomplete. A restore leaves it out.
+/// Key of the metadata value that is set once the store holds a cluster's rows. The value is empty
+/// after synchronization, and non-empty while the first copy is incomplete. A restore omits it.
 pub const SYNCHRONIZED_KEY: &str = "synchronized";
 
 /// Maximum number of rows or digests that one call reads or merges.
@@ -21,7 +22,8 @@ impl Store {
         self.read(|ctx| Ok(ctx.trees.persisted.digests().totals()))
     }
 
-    /// Returns the digests of the next groups that have rows, from group `first` on; none at the end.
+    /// Returns the digests of the next groups that have rows, from group `first` on; none at the
+    /// end.
     pub fn group_digests(
         &self,
         table: ReplicatedTable,
@@ -65,8 +67,8 @@ impl Store {
         })
     }
 
-    /// Merges a peer's records, in as many calls as it takes. On an error some may be merged; merging them again
-    /// does no harm.
+    /// Merges a peer's records, in as many calls as it takes. On an error some may be merged;
+    /// merging them again does no harm.
     pub fn merge(
         &self,
         records: Vec<ReplicatedRecord>,

@@ -1,10 +1,12 @@
-//! Cache of sessions that were made or asked for a short while ago: whoever comes back finds its
-//! session without a call to the storage thread. At the start, when all come back at once, it has
-//! those that last longest: as a rule, the newest.
+//! Cache of recently created or read sessions, so that a reconnecting client needs no call to the
+//! storage thread.
 //!
-//! Only that thread changes what is in here, in the call that changes the row, so that a session
-//! cannot be found here after the call that removed it. One that expired may be found after it was
-//! swept: whoever finds it looks at its time.
+//! At startup, when all clients reconnect at once, it is preloaded with the sessions that expire
+//! last, which are usually the newest.
+//!
+//! Only the storage thread updates the cache, in the call that changes the row, so a session is
+//! never found here after the call that removed it. An expired session may still be found after it
+//! was swept, so callers must check the expiry.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -12,17 +14,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::embedded::Keyed;
 
-/// Locks that share the load; shards look at the same time.
+/// Number of lock stripes, as shards read the cache concurrently.
 const STRIPES: usize = 16;
 
-/// Sessions kept at most, over all stripes: about 20 MB.
+/// Maximum number of cached sessions over all stripes: about 20 MB.
 const CAPACITY: usize = 64 << 10;
 
-/// Sessions in one generation of a stripe.
+/// Maximum sessions in one generation of a stripe.
 const GENERATION_CAPACITY: usize = CAPACITY / STRIPES / 2;
 
-/// The sessions of one stripe. When the young generation is full the old one goes, and what was
-/// not asked for meanwhile with it.
+/// One stripe, with two generations that approximate LRU. When the young generation is full, it
+/// replaces the old one, which evicts the sessions not read meanwhile.
 struct Stripe<T> {
     young: HashMap<String, T>,
     old: HashMap<String, T>,
@@ -57,7 +59,7 @@ impl<T: Keyed> Stripe<T> {
     }
 }
 
-/// The recent sessions of a store.
+/// A bounded, lock-striped cache of sessions.
 pub(crate) struct SessionCache<T> {
     stripes: [Mutex<Stripe<T>>; STRIPES],
     hasher: RandomState,
@@ -73,12 +75,13 @@ impl<T> Default for SessionCache<T> {
 }
 
 impl<T: Keyed> SessionCache<T> {
-    /// One that begins with the first of these, as many as a generation has room for.
+    /// Creates a cache preloaded with the first of `sessions`, up to one generation per stripe.
     pub(crate) fn preloaded(sessions: impl Iterator<Item = T>) -> Self {
         let cache = Self::default();
         for session in sessions.take(GENERATION_CAPACITY * STRIPES) {
             let mut stripe = cache.stripe(session.key());
-            // Some get more than their share by chance. That would make the first ones old, and the next to go.
+            // Some stripes get more than their share. Overfilling would age the first sessions and
+            // evict them next.
             if stripe.young.len() < GENERATION_CAPACITY {
                 stripe.put(session);
             }
@@ -100,7 +103,7 @@ impl<T: Keyed> SessionCache<T> {
         stripe.old.remove(id);
     }
 
-    /// Forgets all, where it is not known which are gone.
+    /// Empties the cache. Used when it is unknown which sessions were removed.
     pub(crate) fn clear(&self) {
         for stripe in &self.stripes {
             *lock(stripe) = Stripe::default();

@@ -1,4 +1,4 @@
-//! Calls about logins: sessions made here, those of an application's, and who is connected.
+//! The store's calls for sessions, revocations and cached MongoDB sessions.
 
 use std::sync::Arc;
 
@@ -21,13 +21,13 @@ use crate::{
     error::StoreError,
 };
 
-/// Sessions that were ended, and the id after which to go on.
+/// A batch of removed sessions, and the id to continue after.
 type SessionBatch = (Vec<Session>, Option<String>);
 
 /// Sessions.
 impl Store {
-    /// Stores a session that is made now, in the place of one with the same id, and returns it: it
-    /// is made later than whatever ended sessions like it. Durable.
+    /// Stores a new session, replacing one with the same id, and returns it. Its creation time is
+    /// moved past any matching revocation. Durable.
     pub fn put_session(&self, session: Session) -> Reply<'_, Session> {
         let cache = self.shared.session_cache.clone();
         self.write(
@@ -42,9 +42,10 @@ impl Store {
         )
     }
 
-    /// Stores a copy of a session that was made elsewhere, unless it was ended
-    /// ([`Store::revoke`]) or one made later is here; says whether it counts. Not durable: there
-    /// are others.
+    /// Merges a session from another node, unless it is revoked ([`Store::revoke`]) or a later
+    /// version is stored. Returns whether it is now the current version.
+    ///
+    /// Not durable, as other nodes have copies.
     pub fn merge_session(&self, session: Session) -> Reply<'_, bool> {
         let cache = self.shared.session_cache.clone();
         let effect = CallKind::Put { durable: false };
@@ -61,8 +62,10 @@ impl Store {
         )
     }
 
-    /// Ends sessions, returns them, and remembers that they are ended until no copy of them could
-    /// count. `heard_ms` is the time. Durable; on an error some may be ended.
+    /// Revokes sessions and returns them. The revocation is retained until all their copies have
+    /// expired. `received_at_ms` is the current time.
+    ///
+    /// Durable. On an error, some sessions may have been revoked.
     pub fn revoke(&self, revocation: Revocation, received_at_ms: u64) -> Reply<'_, Vec<Session>> {
         Box::pin(async move {
             let id = revocation.session.as_deref().unwrap_or_default();
@@ -75,7 +78,7 @@ impl Store {
         })
     }
 
-    /// Ends sessions of one user, a portion in each call, so that others have their turn in between.
+    /// Removes sessions of one user, one batch per call, so that other calls run in between.
     async fn remove_in_batches(
         &self,
         remove: impl Fn(&mut Trees, Option<&str>, usize) -> Result<SessionBatch, StoreError>
@@ -109,7 +112,8 @@ impl Store {
         self.read(move |ctx| Ok(revocations::exists(ctx.trees, &id)))
     }
 
-    /// Looks at the `limit` revocations after a key, for those heard of at `since_ms` or later.
+    /// Scans `limit` revocations after the key `after`, and returns those received at or after
+    /// `since_ms`.
     pub fn revocations(
         &self,
         after: Option<Vec<u8>>,
@@ -119,19 +123,20 @@ impl Store {
         self.read(move |ctx| revocations::page(ctx.trees, after.as_deref(), since_ms, limit))
     }
 
-    /// The session with this id if it was made or asked for lately, or was among the newest at the start, without a
-    /// call. `None` says nothing: [`Store::session`] knows.
+    /// Returns a session from the cache: the fast path without a call to the storage thread. `None`
+    /// is only a cache miss; [`Store::session`] is authoritative.
     pub fn cached_session(&self, id: &str) -> Option<Session> {
         self.shared.session_cache.find(id)
     }
 
-    /// The session with this id, also when it has expired but is still kept
-    /// ([`SESSION_KEPT_MS`](crate::SESSION_KEPT_MS)): the caller judges.
+    /// Returns the session with this id, even if it has expired but is still retained
+    /// ([`EXPIRED_SESSION_RETENTION_MS`](crate::EXPIRED_SESSION_RETENTION_MS)). The caller must
+    /// check its expiry.
     pub fn session(&self, id: &str) -> Reply<'_, Option<Session>> {
         self.read_and_cache(TableKind::Session, id, &self.shared.session_cache)
     }
 
-    /// Reads a session, which is a recent one from then on.
+    /// Reads a session and adds it to the cache.
     fn read_and_cache<T>(
         &self,
         kind: TableKind,
@@ -149,7 +154,7 @@ impl Store {
         })
     }
 
-    /// Removes a session and returns what it was. Durable.
+    /// Removes a session and returns it. Durable.
     pub fn delete_session(&self, id: &str) -> Reply<'_, Option<Session>> {
         let (id, cache) = (id.to_owned(), self.shared.session_cache.clone());
         self.write(Ok(()), DURABLE_REMOVE, move |ctx| {
@@ -158,7 +163,7 @@ impl Store {
         })
     }
 
-    /// A user's sessions, ordered by id; expired ones too, while they are kept.
+    /// Returns a user's sessions, ordered by id, including expired ones that are still retained.
     pub fn sessions_of(&self, user: &str) -> Reply<'_, Vec<Session>> {
         let user = user.to_owned();
         self.read_all_pages(
@@ -167,7 +172,8 @@ impl Store {
         )
     }
 
-    /// Removes a user's sessions and returns them. Durable; on an error some may be gone.
+    /// Removes a user's sessions and returns them. Durable. On an error, some may have been
+    /// removed.
     pub fn delete_sessions_of(&self, user: &str) -> Reply<'_, Vec<Session>> {
         let user = user.to_owned();
         Box::pin(self.remove_in_batches(move |trees, after, limit| {
@@ -175,7 +181,7 @@ impl Store {
         }))
     }
 
-    /// At most `limit` sessions of all users, ordered by id, those after the id `after`.
+    /// Returns up to `limit` sessions of all users after the id `after`, ordered by id.
     pub fn sessions(&self, after: Option<String>, limit: usize) -> Reply<'_, Vec<Session>> {
         self.read(move |ctx| {
             let after = after.as_deref().map(str::as_bytes);
@@ -184,10 +190,10 @@ impl Store {
     }
 }
 
-/// What was read of sessions that an application keeps in MongoDB. Nothing here is durable: it can be
-/// read again.
+/// Cached sessions from an application's MongoDB. None of these calls is durable, as the sessions
+/// can be read again.
 impl Store {
-    /// Keeps what was read of a session, in the place of what was read before.
+    /// Inserts or replaces a session read from MongoDB.
     pub fn put_mongo_session(&self, session: CachedMongoSession) -> Reply<'_, ()> {
         let checked = check_key("session id", session.document_id.as_bytes());
         let checked = checked.and(check_lengths(&session.id, &session.user));
@@ -200,13 +206,12 @@ impl Store {
         })
     }
 
-    /// What is known of the session whose document has this `_id`, if it was read or asked for
-    /// lately, without a call.
+    /// Returns a MongoDB session from the in-memory cache, without a call to the storage thread.
     pub fn cached_mongo_session(&self, document_id: &str) -> Option<CachedMongoSession> {
         self.shared.mongo_session_cache.find(document_id)
     }
 
-    /// What is known of the session whose document has this `_id`.
+    /// Returns the stored copy of the MongoDB session with this document `_id`.
     pub fn mongo_session(&self, document_id: &str) -> Reply<'_, Option<CachedMongoSession>> {
         self.read_and_cache(
             TableKind::MongoSession,
@@ -215,8 +220,8 @@ impl Store {
         )
     }
 
-    /// Forgets a session. Whoever asks [`Store::recent_shared`] does not find it any more from the
-    /// call on, not only from its end.
+    /// Removes a MongoDB session. [`Store::cached_mongo_session`] stops returning it as soon as the
+    /// call starts.
     pub fn forget_mongo_session(&self, document_id: &str) -> Reply<'_, ()> {
         let (document_id, cache) = (
             document_id.to_owned(),
@@ -226,7 +231,7 @@ impl Store {
             cache.remove(&document_id);
             let effect = CallKind::Remove { durable: false };
             self.call(effect, move |ctx| {
-                // What was queued before may have brought it back.
+                // An earlier queued call may have cached it again.
                 cache.remove(&document_id);
                 mongo_sessions::delete(ctx.trees, &document_id);
                 Ok(())
@@ -236,7 +241,7 @@ impl Store {
     }
 }
 
-/// Refuses what is too long for a row.
+/// Checks that a session id and user fit in a row.
 fn check_lengths(id: &str, user: &str) -> Result<(), StoreError> {
     check_key("session id", id.as_bytes())?;
     check_key("user", user.as_bytes())

@@ -1,4 +1,4 @@
-//! Tests of the queue and the thread, with calls of their own.
+//! Tests of the call queue and the storage thread.
 
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ fn reopen(dir: &tempfile::TempDir) -> Store {
     Store::open(config).unwrap().0
 }
 
-/// Holds the thread up inside a call until the sender is dropped.
+/// Blocks the storage thread inside a call until the returned sender is dropped.
 async fn block_storage_thread(store: &Store) -> mpsc::Sender<()> {
     let (release, held) = mpsc::channel::<()>();
     let (started, running) = oneshot::channel();
@@ -60,7 +60,7 @@ async fn concurrent_durable_calls_share_a_flush() {
     let after = store.stats();
     assert_eq!(after.calls - before.calls, 200);
     assert_eq!(after.flushes - before.flushes, 1);
-    // Its count falls after its answer.
+    // The in-flight count drops only after the reply is sent.
     while store.stats().in_flight > 0 {
         tokio::task::yield_now().await;
     }
@@ -147,7 +147,7 @@ async fn stall_with_healthy_disk_needs_restart() {
     let begun = Instant::now();
     store.wait_until_restart_needed().await;
     let took = begun.elapsed();
-    // Each look that is late gives it more time.
+    // Late watchdog checks extend the time.
     assert!(
         (9..20).contains(&took.as_secs()),
         "it was given up after {took:?}"
@@ -169,7 +169,7 @@ async fn stall_with_healthy_disk_needs_restart() {
 #[tokio::test]
 async fn stall_with_hung_disk_needs_no_restart() {
     let (dir, store) = open();
-    // Whoever writes to a pipe waits until somebody reads it.
+    // Opening a FIFO for writing blocks until it has a reader, which simulates a hung disk.
     let probe = dir.path().join("store/probe");
     mkfifoat(CWD, &probe, Mode::RWXU).unwrap();
     let _release = block_storage_thread(&store).await;
@@ -200,7 +200,7 @@ async fn panic_fails_store_but_not_process() {
     let message = format!("storage failed: {reason}; its disk works, so only a restart helps");
     assert_eq!(store.health(), Health::Failed(message));
     assert_eq!(store.close().await, Err(StoreError::failed(reason)));
-    // Nothing more is done with it, so the lock stays until the process ends.
+    // A failed store is leaked, so its lock stays held until the process exits.
     let config = StoreConfig::new(dir.path().join("store"));
     assert!(matches!(Store::open(config), Err(OpenError::Locked { .. })));
 }

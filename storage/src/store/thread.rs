@@ -1,5 +1,7 @@
-//! The storage thread: takes what is queued, applies it, flushes once if any of it must last, then
-//! answers. Rows are changed here alone; sled has a thread of its own.
+//! The storage thread, which runs group commits: it applies the queued calls, flushes once, and
+//! then replies.
+//!
+//! Only this thread changes rows. sled is written by a separate thread.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -16,20 +18,20 @@ use crate::{
     },
 };
 
-/// Most calls that share one flush. Bounds how long the first of them waits for the last.
+/// Maximum calls that share one flush. This bounds how long the first waits for the last.
 const MAX_GROUP_COMMIT_CALLS: usize = 256;
 
-/// How often an idle thread looks at the disk.
+/// Interval at which an idle thread sends a heartbeat and checks the free disk space.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How old the last look at the disk may be when a write is judged by it.
+/// Maximum age of the free space reading used to admit a write.
 const FREE_SPACE_MAX_AGE: Duration = Duration::from_millis(250);
 
-/// Below the reserve puts are refused; removals go on down to this part of it, as logging out must
-/// work on a full disk and shrinks the store in time.
+/// Removals are still admitted down to the reserve divided by this. Logging out must work on a full
+/// disk, and eventually shrinks the store.
 const REMOVAL_RESERVE_DIVISOR: u64 = 4;
 
-/// What a call does to the store.
+/// The kind of access that a call makes, which determines its admission and durability.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CallKind {
     Read,
@@ -39,23 +41,23 @@ pub(crate) enum CallKind {
     Remove {
         durable: bool,
     },
-    /// Changes the history, which has files of its own.
+    /// Changes the history, which has its own files.
     History {
         grows: bool,
         durable: bool,
     },
-    /// Ends the thread.
+    /// Stops the thread.
     Close,
 }
 
 impl CallKind {
-    /// Whoever calls waits until the change survives the death of the process.
+    /// Returns whether the caller waits until the change would survive a process crash.
     fn is_durable(self) -> bool {
         let history = matches!(self, CallKind::History { durable: true, .. });
         history || (self.waits_for_sled() && self != CallKind::Close)
     }
 
-    /// Whoever calls waits until sled has written, and so for the disk.
+    /// Returns whether the caller waits for the sled writer, and so for the disk.
     pub(crate) fn waits_for_sled(self) -> bool {
         matches!(
             self,
@@ -64,25 +66,26 @@ impl CallKind {
     }
 }
 
-/// Does a call, or is told why not. Gives back how it failed, if it did, and how to answer.
+/// A call's closure. It receives the context, or the error that rejected the call, and returns its
+/// own error, if any, and the callback that sends the reply.
 pub(crate) type Work = Box<
     dyn FnOnce(Result<CallContext<'_>, StoreError>) -> (Option<StoreError>, CommitCallback) + Send,
 >;
 
-/// What a call may work on.
+/// The tables and files available to a call.
 pub(crate) struct CallContext<'a> {
     pub(crate) trees: &'a mut Trees,
     pub(crate) files: &'a StorePaths,
     pub(crate) lock: &'a Arc<StoreLock>,
 }
 
-/// One call on its way.
+/// A queued call.
 pub(crate) struct Job {
     pub(crate) effect: CallKind,
     pub(crate) work: Work,
 }
 
-/// Runs until closed or until every handle is gone.
+/// Runs until the store is closed or every handle is dropped.
 pub(crate) fn run(opened: OpenedStore, jobs: &Receiver<Job>) {
     let health = opened.trees.health.clone();
     let mut thread = StorageThread {
@@ -115,15 +118,15 @@ pub(crate) fn run(opened: OpenedStore, jobs: &Receiver<Job>) {
 struct StorageThread {
     opened: OpenedStore,
     health: Arc<StorageHealth>,
-    /// When free space was last read.
+    /// Time of the last free space check.
     space_checked_at: Option<Instant>,
-    /// Whether the log was told that the disk is nearly full.
+    /// Whether a nearly full disk has been logged.
     logged_disk_full: bool,
 }
 
 impl StorageThread {
-    /// One group commit. Returns how to answer the call that closes the store, if one came; calls
-    /// queued behind it are answered by the drop of the queue.
+    /// Runs one group commit. If it includes a close, returns that call's callback; calls queued
+    /// behind it fail when the queue is dropped.
     fn group_commit(&mut self, first: Job, jobs: &Receiver<Job>) -> Option<CommitCallback> {
         let mut replies = Vec::new();
         let mut closing = None;
@@ -147,7 +150,7 @@ impl StorageThread {
                 _ => reply(Ok(())),
             }
         }
-        // Whoever waits is told of a failure by the drop of its answer.
+        // On a failure the callbacks are dropped, which fails their callers.
         let _ = self.run_guarded(|trees| {
             trees.persisted.commit(waiting);
             Ok(())
@@ -155,7 +158,7 @@ impl StorageThread {
         closing
     }
 
-    /// Does one call. Says whether it made a change that must last.
+    /// Applies one call. Returns whether it made a durable change, and its reply callback.
     fn apply(&mut self, effect: CallKind, work: Work) -> (bool, CommitCallback) {
         self.health.heartbeat();
         self.health.count_call();
@@ -210,8 +213,7 @@ impl StorageThread {
         }
     }
 
-    /// Tells the log that the disk is nearly full, and that it is not any more; not each time that what
-    /// is free passes the bound.
+    /// Logs when the disk becomes nearly full and when it recovers, with hysteresis.
     fn log_disk_space(&mut self, free: u64) {
         let (_, needed) = self.health.disk_space();
         if free < needed && !self.logged_disk_full {
@@ -227,8 +229,8 @@ impl StorageThread {
         }
     }
 
-    /// Writes out what calls have changed: all at once costs no more than one. `durable`: somebody waits
-    /// for it.
+    /// Flushes the history writes of the whole group. `durable` is set if any caller waits for the
+    /// flush.
     fn flush(&mut self, durable: bool) -> Result<(), StoreError> {
         if durable {
             self.health.count_flush();
@@ -236,20 +238,21 @@ impl StorageThread {
         self.run_guarded(Trees::flush)
     }
 
-    /// Does some of what nobody waits for, between others' calls; says when there is more to do.
+    /// Runs one step of write-behind and compaction between calls. Returns the delay until the next
+    /// step, if any.
     fn run_maintenance(&mut self) -> Option<Duration> {
         let has_disk_space = self.has_disk_space();
         self.run_guarded(|trees| trees.run_maintenance(has_disk_space))
             .unwrap_or_default()
     }
 
-    /// Whether there is room for what nobody waits for, as of the last look.
+    /// Returns whether there is enough disk space for deferred writes, as of the last check.
     fn has_disk_space(&self) -> bool {
         let (free, min_free) = self.health.disk_space();
         free >= min_free / REMOVAL_RESERVE_DIVISOR
     }
 
-    /// A panic must not take the thread along; it fails the store instead.
+    /// Runs `work` on the tables. A panic fails the store instead of killing the thread.
     fn run_guarded<T>(
         &mut self,
         work: impl FnOnce(&mut Trees) -> Result<T, StoreError>,
@@ -264,11 +267,12 @@ impl StorageThread {
         outcome
     }
 
-    /// Takes all to the disk, frees sled's lock and, if `clean` and nothing failed, says so for the next
-    /// start.
+    /// Persists everything and releases sled's lock. If `clean` is set and nothing failed, records
+    /// a clean shutdown.
     fn close(self, clean: bool) -> Result<(), StoreError> {
         if let Err(failed) = self.health.check() {
-            // sled may block for ever in its drop after a failure; the process is about to end.
+            // After a failure, dropping sled may block forever. The process is about to exit
+            // anyway.
             std::mem::forget(self.opened);
             return Err(failed);
         }
@@ -283,7 +287,7 @@ impl StorageThread {
     }
 }
 
-/// Waits until sled's background threads let go of the log, then marks the stop as clean.
+/// Waits until sled has released its log, syncs it, and records a clean shutdown if `clean` is set.
 fn sync_on_close(files: &StorePaths, clean: bool) -> std::io::Result<()> {
     wait_for_sled_unlock(&files.sled_log())?;
     std::fs::File::open(files.sled_log())?.sync_all()?;

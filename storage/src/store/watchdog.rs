@@ -1,7 +1,8 @@
-//! The watcher: a thread that looks at the pulse and, when the storage thread does not work, at the
-//! disk. It rings, so that every call is answered within seconds, and says when only a restart
-//! helps. It is a plain thread because a tokio timer would tie the store to one runtime, and would
-//! fire at once where a test pauses the clock.
+//! The watchdog thread, which samples the heartbeats and probes the disk during a fault.
+//!
+//! It fails waiting calls within seconds of a stall, and signals when only a restart helps. It is a
+//! plain thread because a tokio timer would tie the store to one runtime, and would fire
+//! immediately in tests that pause the clock.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -14,38 +15,38 @@ use super::{
 };
 use crate::health::{StorageFault, StorageHealth, WATCHDOG_INTERVAL};
 
-/// Looks after which the log is told again what has not changed: a minute.
+/// Checks after which an unchanged fault is logged again: one minute.
 const LOG_REPEAT_CHECKS: u32 = 120;
 
-/// What the watcher makes of the store.
+/// The status that the watchdog publishes.
 #[derive(Clone, PartialEq, Eq)]
 struct WatchdogStatus {
     diagnosis: Diagnosis,
-    /// The storage thread moves, so whoever does not wait for the disk is answered.
+    /// Whether the storage thread is running, so that calls that do not wait for the disk complete.
     serves_reads: bool,
 }
 
-/// Tells it.
+/// Receives the watchdog's status.
 pub(crate) struct WatchdogHandle(watch::Receiver<WatchdogStatus>);
 
 impl WatchdogHandle {
-    /// As of the last look.
+    /// Returns the diagnosis of the last check.
     pub(crate) fn diagnosis(&self) -> Diagnosis {
         self.0.borrow().diagnosis.clone()
     }
 
-    /// Returns when not all of the store works; never, if it always does. Cancel-safe.
+    /// Waits until any part of the store stops working. Cancel-safe.
     pub(crate) async fn wait_until_unhealthy(&self) {
         self.wait_until(|status| status.diagnosis != Diagnosis::Healthy)
             .await;
     }
 
-    /// Returns when nobody is answered. Cancel-safe.
+    /// Waits until the store completes no calls at all. Cancel-safe.
     pub(crate) async fn wait_until_unresponsive(&self) {
         self.wait_until(|status| !status.serves_reads).await;
     }
 
-    /// Returns when only a restart helps. Cancel-safe.
+    /// Waits until only a restart helps. Cancel-safe.
     pub(crate) async fn wait_until_restart_needed(&self) {
         self.wait_until(|status| status.diagnosis == Diagnosis::NeedsRestart)
             .await;
@@ -59,10 +60,10 @@ impl WatchdogHandle {
     }
 }
 
-/// Held by the storage thread; its drop ends the watcher.
+/// Held by the storage thread. Dropping it stops the watchdog.
 pub(crate) struct WatchdogGuard(#[expect(dead_code, reason = "held for its drop")] Sender<()>);
 
-/// Starts the watcher.
+/// Spawns the watchdog thread.
 pub(crate) fn start(
     health: Arc<StorageHealth>,
     disk: DiskProbe,
@@ -85,9 +86,9 @@ pub(crate) fn start(
             while gone.recv_timeout(WATCHDOG_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 watchdog.check();
             }
-            // It may have been stuck until it ended.
+            // The storage thread may have been stalled until it exited.
             watchdog.check();
-            // A store that failed may be without its thread, and still has to be told of.
+            // A failed store may have lost its thread, but its status must still be published.
             while watchdog.health.failure().is_some() && !watchdog.status.is_closed() {
                 std::thread::sleep(WATCHDOG_INTERVAL);
                 watchdog.check();
@@ -101,7 +102,6 @@ struct Watchdog {
     disk: DiskProbe,
     diagnoser: StallDiagnoser,
     status: watch::Sender<WatchdogStatus>,
-    /// Looks since the log was told something.
     checks_since_log: u32,
 }
 
@@ -141,7 +141,7 @@ impl Watchdog {
 fn log_diagnosis(diagnosis: &Diagnosis, fault: Option<StorageFault<'_>>, serves_reads: bool) {
     match diagnosis {
         Diagnosis::Healthy => tracing::info!("storage moves again"),
-        // The failure itself was told when it came.
+        // The failure was already logged when it happened.
         Diagnosis::Undetermined if matches!(fault, Some(StorageFault::Failed(_))) => {}
         Diagnosis::Undetermined if serves_reads => tracing::error!(
             "storage cannot write; what must be kept is refused until it can, what is only read is answered"

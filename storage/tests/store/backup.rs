@@ -1,4 +1,5 @@
-//! A backup that is restored: what comes back, what does not, and what is refused.
+//! Tests of backup and restore: which data is restored, which is not, and when a restore is
+//! rejected.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,7 +16,7 @@ const RESTORE_OPTIONS: RestoreOptions<'_> = RestoreOptions {
     skip_meta_keys: &["node_id"],
 };
 
-/// A store with some of everything, and a backup of it.
+/// Creates a store with rows in every table, and a backup file of it.
 async fn store_with_backup() -> (StoreDir, Store, PathBuf) {
     let (dir, store) = StoreDir::with_open_store();
     populate(&store).await;
@@ -84,7 +85,7 @@ async fn populate(store: &Store) {
     store.put_roster(vec![4]).await.unwrap();
 }
 
-/// What was read of a session in MongoDB.
+/// Returns a cached copy of a MongoDB session.
 fn shared_session() -> CachedMongoSession {
     CachedMongoSession {
         document_id: "d".to_owned(),
@@ -101,7 +102,7 @@ async fn restore_keeps_everything_except_history_and_node_identity() {
     let (_dir, store, path) = store_with_backup().await;
     let other = StoreDir::new();
     let (_, contents) = check_backup(&path).unwrap();
-    // It is all in the backup.
+    // The backup contains everything.
     assert_eq!((contents.rows["log"], contents.rows["log_state"]), (1, 1));
     assert_eq!(contents.rows["shared_sessions"], 1);
     assert_eq!(contents.files.len(), 3);
@@ -113,12 +114,12 @@ async fn restore_keeps_everything_except_history_and_node_identity() {
     assert_eq!(restored.extra_files, [account]);
 
     let (reopened, report) = other.try_open().unwrap();
-    // Nothing of it is in doubt, as there is no history that could be.
+    // Reported as a clean stop, since there is no history that could be incomplete.
     assert!(report.clean_stop && report.same_boot && !report.fresh);
     assert_eq!(reopened.users().await, store.users().await);
     assert_eq!(reopened.keys().await, store.keys().await);
     assert_eq!(reopened.secrets().await, Ok(vec![b"secret".to_vec()]));
-    // Versions and tombstones, too.
+    // The digests also cover versions and tombstones.
     assert_eq!(reopened.table_digests().await, store.table_digests().await);
     assert_eq!(reopened.meta(SYNCHRONIZED_KEY).await, Ok(None));
     assert_eq!(reopened.counters().await, store.counters().await);
@@ -131,7 +132,7 @@ async fn restore_keeps_everything_except_history_and_node_identity() {
         reopened.revocations(None, 0, 9).await,
         store.revocations(None, 0, 9).await
     );
-    // What ended before the backup does not come back as a copy, either.
+    // A session revoked before the backup cannot be replicated back in.
     assert_eq!(
         reopened.merge_session(session("bob", "bob", 1 << 50)).await,
         Ok(false)
@@ -141,7 +142,7 @@ async fn restore_keeps_everything_except_history_and_node_identity() {
     assert_eq!(reopened.load_log().await, Ok(Default::default()));
     assert_eq!(reopened.slot_table().await, Ok(None));
     assert_eq!(reopened.roster().await, Ok(None));
-    // It may have ended since: it is read again.
+    // Cached MongoDB sessions are not restored: they may have ended since, so they are read again.
     assert_eq!(store.mongo_session("d").await, Ok(Some(shared_session())));
     assert_eq!(reopened.mongo_session("d").await, Ok(None));
     let swept = reopened.sweep(1 << 51, 100).await.unwrap();

@@ -1,4 +1,4 @@
-//! Every call: what is stored comes back, after a restart too, and ends when it should.
+//! Tests of each store call: data is read back, survives a restart, and expires on time.
 
 use tidings_storage::{
     ApiKey, CachedMongoSession, EXPIRED_SESSION_RETENTION_MS, LogBatch, Revocation, RevocationPage,
@@ -64,7 +64,7 @@ async fn session_cache_matches_stored_sessions() {
 async fn session_cache_preloads_latest_expiring_sessions() {
     const SESSION_COUNT: u64 = 33_000;
     let (dir, store) = StoreDir::with_open_store();
-    // Neither in the order of their ids nor in that of their making.
+    // Expiry order differs from both id order and insertion order.
     let nth = |nth: u64| {
         session(
             &(nth % 1000 * 1000 + nth / 1000).to_string(),
@@ -79,7 +79,7 @@ async fn session_cache_preloads_latest_expiring_sessions() {
     }
     let store = dir.reopen(store).await;
     let is_recent = |it| store.cached_session(&nth(it).id) == Some(nth(it));
-    // Which of the last ones find room is a matter of chance.
+    // Which of the last sessions fit into the cache is random.
     assert!((0..28_000).all(is_recent));
     assert!(!is_recent(SESSION_COUNT - 1), "nobody has asked yet");
     store.session(&nth(SESSION_COUNT - 1).id).await.unwrap();
@@ -142,7 +142,7 @@ async fn revocation_survives_restart_until_session_expiry() {
         next: None,
     };
     assert_eq!(store.revocations(None, 7, 9).await, Ok(expected));
-    // To hear it again is nothing new.
+    // Repeating a revocation changes nothing.
     assert_eq!(store.revoke(revocation, 8).await, Ok(vec![]));
     let later = store.revocations(None, 8, 9).await;
     assert_eq!(later, Ok(RevocationPage::default()));
@@ -341,7 +341,7 @@ async fn oversized_key_is_rejected_before_queueing() {
     assert_eq!(store.sessions(None, 9).await, Ok(vec![]));
 }
 
-/// Values above half a segment go to files of their own inside sled.
+/// Sled stores values larger than half a segment in separate files.
 #[tokio::test]
 async fn large_value_survives_restart() {
     let (dir, store) = StoreDir::with_open_store();

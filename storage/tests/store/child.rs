@@ -1,5 +1,5 @@
-//! Processes of their own, for what cannot be seen from within one: to be killed, to hold the lock,
-//! to leave a hanging thread behind. A child is this test binary, run with one role.
+//! Child processes for tests that need one: to be killed, to hold the lock, or to leave a hung
+//! thread behind. A child is this test binary, started with a role.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::Path;
@@ -11,13 +11,13 @@ use tidings_storage::{LogBatch, Store, StoreConfig};
 
 use crate::harness::{durable_batch, session};
 
-/// Entries in each of the large batches; together they are larger than sled's write buffer.
+/// Number of entries in a large batch. Together they exceed sled's write buffer.
 pub(crate) const BATCH_ENTRIES: usize = 500;
 
 const ROLE_ENV: &str = "TIDINGS_STORE_TEST_ROLE";
 const STORE_PATH_ENV: &str = "TIDINGS_STORE_TEST_PATH";
 
-/// A running child; killed when dropped.
+/// A running child process, killed on drop.
 pub(crate) struct ChildProcess {
     child: Child,
     stdout_lines: Lines<BufReader<ChildStdout>>,
@@ -28,7 +28,7 @@ impl ChildProcess {
         Self::spawn(Command::new(std::env::current_exe().unwrap()), role, path)
     }
 
-    /// No file may grow beyond `bytes`, a multiple of 1,024; a write that would is refused.
+    /// Starts a child whose writes fail once a file would exceed `bytes`, a multiple of 1,024.
     pub(crate) fn start_with_file_limit(role: &str, path: &Path, bytes: u64) -> Self {
         let mut shell = Command::new("bash");
         let limit = format!(
@@ -68,7 +68,7 @@ impl ChildProcess {
         self.child.id()
     }
 
-    /// The next line that the child says, without its mark; `None` at its end.
+    /// Returns the child's next message without its prefix, or `None` at EOF.
     pub(crate) fn next_line(&mut self) -> Option<String> {
         loop {
             let line = self.stdout_lines.next()?.unwrap();
@@ -78,7 +78,7 @@ impl ChildProcess {
         }
     }
 
-    /// Stops all of it for a while, as a pause of its machine does.
+    /// Suspends the child for `time` with SIGSTOP, like a paused virtual machine.
     pub(crate) fn pause(&self, time: Duration) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::STOP).unwrap();
@@ -86,7 +86,7 @@ impl ChildProcess {
         kill_process(pid, Signal::CONT).unwrap();
     }
 
-    /// As `kill -9` does.
+    /// Kills the child with SIGKILL.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -95,7 +95,7 @@ impl ChildProcess {
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The child may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -134,7 +134,7 @@ fn print_line(message: impl std::fmt::Display) {
     out.flush().unwrap();
 }
 
-/// Opens, reads all, and says how that went.
+/// Opens the store, reads the log, and prints both results.
 async fn open_and_report(config: StoreConfig) {
     match Store::open(config) {
         Err(error) => print_line(error),
@@ -148,7 +148,7 @@ async fn open_and_report(config: StoreConfig) {
     }
 }
 
-/// Opens and stays.
+/// Opens the store and holds it for a minute.
 fn hold_open(config: StoreConfig) {
     let store = Store::open(config).unwrap();
     print_line("open");
@@ -156,7 +156,7 @@ fn hold_open(config: StoreConfig) {
     drop(store);
 }
 
-/// Writes for ever, from several tasks, and says what was acknowledged.
+/// Writes forever from several tasks, and prints each acknowledged write.
 async fn write_forever(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
     let first = store.load_log().await.unwrap().entries.len() as u64;
@@ -194,7 +194,7 @@ async fn write_slot(store: Store, slot: u8) {
     }
 }
 
-/// Writes large batches for ever, without waiting for any to last. Each stores `BATCH` entries.
+/// Writes batches of `BATCH_ENTRIES` entries forever, without waiting for them to be durable.
 async fn write_batches(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
     let from = store.load_log().await.unwrap().entries.len() as u64;
@@ -209,7 +209,7 @@ async fn write_batches(config: StoreConfig) {
     }
 }
 
-/// Writes until it is refused, then says how things stand.
+/// Writes until a write fails, then prints the store's health and the results of further calls.
 async fn fill_disk(config: StoreConfig) {
     let (store, _) = Store::open(config).unwrap();
     for seq in 0.. {

@@ -1,4 +1,5 @@
-//! Damage, row by row as it was met in the field: what is told, what is kept, what is lost.
+//! Tests of kinds of corruption seen in practice: the error reported, the copy made, and the data
+//! lost.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -13,7 +14,7 @@ use crate::harness::{StoreDir, durable_batch, file_name};
 
 const ROWS: u64 = 3_000;
 
-/// A store with rows, closed.
+/// Creates a closed store with `ROWS` log entries.
 async fn populated_dir() -> StoreDir {
     let (dir, store) = StoreDir::with_open_store();
     for from in (0..ROWS).step_by(100) {
@@ -24,7 +25,7 @@ async fn populated_dir() -> StoreDir {
             .unwrap();
     }
     store.close().await.unwrap();
-    // The snapshot is written by an open that finds progress since the last one.
+    // Sled writes a snapshot on open if the log has advanced since the last one.
     dir.open().close().await.unwrap();
     dir
 }
@@ -33,7 +34,8 @@ async fn count_rows(store: &Store) -> u64 {
     store.load_log().await.unwrap().entries.len() as u64
 }
 
-/// Opens the store, which must have all rows, and closes it. Gives the copy that was kept, if it was rebuilt.
+/// Opens the store, asserts that it has all rows, and closes it. Returns the path of the quarantine
+/// copy if the store was rebuilt.
 async fn reopen_and_verify(dir: &StoreDir) -> Option<PathBuf> {
     let (store, report) = dir.try_open().unwrap();
     assert_eq!(count_rows(&store).await, ROWS);
@@ -72,7 +74,7 @@ async fn truncated_snapshot_is_quarantined_and_rebuilt_from_log() {
     let snapshot = snapshot(&dir);
     let len = fs::metadata(&snapshot).unwrap().len() / 2;
     truncate(&snapshot, len);
-    // A copy that was cut short is made anew.
+    // An unfinished copy is started over.
     let unfinished = dir.path().with_file_name("store.keeping");
     fs::create_dir(&unfinished).unwrap();
     fs::write(unfinished.join("state"), "half").unwrap();
@@ -82,7 +84,7 @@ async fn truncated_snapshot_is_quarantined_and_rebuilt_from_log() {
     assert!(!unfinished.exists() && quarantined.join("sled/db").exists());
     let copy = fs::metadata(quarantined.join("sled").join(file_name(&snapshot)));
     assert_eq!(copy.unwrap().len(), len, "kept as it was found");
-    // They hold session ids and password hashes.
+    // Both directories contain session ids and password hashes.
     for path in [dir.path(), quarantined] {
         let mode = fs::metadata(path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
@@ -98,13 +100,13 @@ async fn only_two_latest_quarantine_copies_are_retained() {
     for _ in 0..3 {
         truncate(&snapshot(&dir), 5);
         copies.extend(reopen_and_verify(&dir).await);
-        // So that there is a snapshot again.
+        // Reopen, so that there is a snapshot again.
         dir.open().close().await.unwrap();
     }
     assert_eq!(dir.quarantine_copies(), copies[1..]);
 }
 
-/// A copy beside the folder, not inside it.
+/// The copy must be placed next to the store's directory, not inside it.
 #[tokio::test]
 async fn trailing_slash_does_not_move_quarantine_copy() {
     let dir = populated_dir().await;
@@ -136,7 +138,8 @@ async fn rebuild_is_skipped_without_space_for_copy() {
     assert!(dir.quarantine_copies().is_empty());
 }
 
-/// Killed between the copy and the rebuild's success: the next start has the same copy to show.
+/// Simulates a kill between the copy and the end of the rebuild. The next open reports the same
+/// copy.
 #[tokio::test]
 async fn interrupted_rebuild_resumes_on_next_open() {
     let dir = populated_dir().await;
@@ -164,8 +167,8 @@ async fn garbage_log_fails_every_open_and_is_copied_once() {
     }
 }
 
-/// What sled makes of it depends on the page that was hit: none that matters, an error, a panic, a
-/// hang. Whatever it is must come to an end and be told.
+/// Depending on the page hit, sled ignores the damage, returns an error, panics or hangs. In every
+/// case the open must terminate and report the problem.
 #[tokio::test]
 async fn corrupt_log_page_is_reported_unless_no_rows_are_lost() {
     for part in 1..8 {
@@ -191,7 +194,7 @@ async fn corrupt_log_page_is_reported_unless_no_rows_are_lost() {
     }
 }
 
-/// A pipe in the place of the snapshot: opening it waits for a writer that never comes.
+/// Replaces the snapshot with a FIFO, so that opening it blocks forever.
 #[tokio::test]
 async fn hanging_open_times_out() {
     let dir = populated_dir().await;
@@ -218,7 +221,7 @@ async fn store_with_lost_data_is_not_treated_as_fresh() {
     let losses: [(Loss<'_>, &str); 3] = [
         (&|sled| truncate(&sled.join("db"), 0), "missing or empty"),
         (&|sled| fs::remove_dir_all(sled).unwrap(), "move"),
-        // As when somebody put another folder in its place.
+        // As if the directory had been replaced with another database.
         (
             &|sled| {
                 fs::remove_dir_all(sled).unwrap();
@@ -254,7 +257,7 @@ async fn corrupt_sled_conf_is_rewritten() {
     }
 }
 
-/// Depending on where sled was in its last segment there is nothing missing, or something is.
+/// Whether rows are lost depends on how much of its last segment sled had used.
 #[tokio::test]
 async fn truncated_log_is_tolerated_or_reported() {
     let dir = populated_dir().await;

@@ -1,4 +1,4 @@
-//! A disk that fills up.
+//! Tests of the store on a full disk.
 
 use tidings_storage::{Health, Store, StoreConfig, StoreError};
 
@@ -19,7 +19,7 @@ fn open_with_reserve(dir: &StoreDir, min_free_bytes: u64) -> Store {
     .0
 }
 
-/// How many bytes had to be free for what was refused.
+/// Returns the free space that a call rejected with `StoreError::DiskFull` would have needed.
 fn required_free_bytes<T>(outcome: Result<T, StoreError>) -> Option<u64> {
     match outcome {
         Err(StoreError::DiskFull { needed, .. }) => Some(needed),
@@ -65,8 +65,7 @@ async fn deletes_need_less_free_space_than_puts() {
     );
 }
 
-/// No reserve, and a file limit instead of a full disk: the same refused write inside sled, without
-/// a disk to fill.
+/// Uses a file size limit and no reserve, which fails a write inside sled without filling a disk.
 #[tokio::test]
 async fn os_write_error_fails_store_without_crashing() {
     let dir = StoreDir::new();

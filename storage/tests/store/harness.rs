@@ -1,11 +1,11 @@
-//! A store in a folder of its own.
+//! Test fixtures: a store in a temporary directory.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tidings_storage::{LogBatch, OpenError, OpenReport, Session, Store, StoreConfig};
 
-/// A folder that outlives the stores opened in it, and goes with the test.
+/// A temporary directory that outlives the stores opened in it, and is removed on drop.
 pub(crate) struct StoreDir(tempfile::TempDir);
 
 impl StoreDir {
@@ -13,7 +13,7 @@ impl StoreDir {
         Self(tempfile::tempdir().unwrap())
     }
 
-    /// The store's own folder.
+    /// Returns the path of the store's directory.
     pub(crate) fn path(&self) -> PathBuf {
         self.0.path().join("store")
     }
@@ -34,20 +34,20 @@ impl StoreDir {
         self.try_open().unwrap().0
     }
 
-    /// A new folder, with a store that is open.
+    /// Creates a directory and opens a store in it.
     pub(crate) fn with_open_store() -> (Self, Store) {
         let dir = Self::new();
         let store = dir.open();
         (dir, store)
     }
 
-    /// Closes the store, and opens it again.
+    /// Closes the store and opens it again.
     pub(crate) async fn reopen(&self, store: Store) -> Store {
         store.close().await.unwrap();
         self.open()
     }
 
-    /// The copies that were kept beside the store, oldest first.
+    /// Returns the copies of damaged stores next to the store's directory, oldest first.
     pub(crate) fn quarantine_copies(&self) -> Vec<PathBuf> {
         self.siblings(".kept-")
     }
@@ -68,7 +68,7 @@ pub(crate) fn file_name(path: &Path) -> String {
     path.file_name().unwrap().to_string_lossy().into_owned()
 }
 
-/// Entries, which are kept when that is answered.
+/// Builds a log batch that is durable once its commit returns.
 pub(crate) fn durable_batch(put: Vec<(u8, u64, Vec<u8>)>) -> LogBatch {
     LogBatch {
         put,

@@ -1,11 +1,11 @@
-//! What was acknowledged survives `kill -9`.
+//! Tests that acknowledged writes survive `kill -9`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::child::{BATCH_ENTRIES, ChildProcess};
 use crate::harness::StoreDir;
 
-/// Acknowledged writes before each kill.
+/// Number of acknowledged writes to wait for before each kill.
 const WRITES_PER_KILL: usize = 150;
 
 const KILL_COUNT: usize = 6;
@@ -24,7 +24,7 @@ async fn acknowledged_writes_survive_being_killed() {
             count += 1;
         }
         writer.kill();
-        // Said before the kill, still in the pipe.
+        // Read the acknowledgements that were still in the pipe.
         while let Some(line) = writer.next_line() {
             record_ack(&mut acknowledged, &line);
         }
@@ -33,7 +33,7 @@ async fn acknowledged_writes_survive_being_killed() {
     assert_eq!(acknowledged.len(), 4);
 }
 
-/// The writer is killed while a batch is on its way to the disk, most often with part of it there.
+/// Kills the writer in the middle of a batch, usually when part of it is on disk.
 #[tokio::test]
 async fn batch_is_atomic_across_kill() {
     let dir = StoreDir::new();

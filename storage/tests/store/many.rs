@@ -1,5 +1,5 @@
-//! Rows that come and go by the thousand, for a long time, while others read and write: nobody waits,
-//! and what they took on the disk is given back.
+//! Churn test: thousands of rows are inserted and swept repeatedly under concurrent load. No call
+//! may stall, and disk space must be reclaimed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,22 +10,21 @@ use tidings_storage::{EXPIRED_SESSION_RETENTION_MS, LogBatch, Session, Store, Us
 
 use crate::harness::{StoreDir, durable_batch};
 
-/// The longest that anybody may wait: far more than a busy machine takes, far less than a thread that
-/// stands still.
+/// Latency limit for background calls. Far more than a busy machine needs, far less than a stalled
+/// thread.
 const MAX_CALL_LATENCY: Duration = Duration::from_secs(4);
 
-/// Logins at the same time.
 const CONCURRENT_LOGINS: usize = 1_000;
 
-/// Between the sessions of two rounds.
+/// Gap between the session expiry times of consecutive rounds.
 const ROUND_SPACING_MS: u64 = 10_000_000;
 
-/// Removed by one call.
+/// Maximum number of rows removed per sweep call.
 const SWEEP_LIMIT: usize = 512;
 
 fn session(number: usize, round: u64) -> Session {
     Session {
-        // As long as they are, and in no order.
+        // Ids of realistic length, in pseudo-random order.
         id: format!(
             "{:032x}",
             (number as u128 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
@@ -68,7 +67,7 @@ async fn sweep_sessions(store: &Store, sessions: usize, round: u64) {
     assert_eq!(left, 0);
 }
 
-/// Logs in, emits and makes accounts.
+/// Writes sessions, log entries and users until `stop` is set, and asserts their latency.
 async fn background_load(store: Store, stop: Arc<AtomicBool>) {
     for seq in 0.. {
         if stop.load(Relaxed) {
@@ -110,7 +109,8 @@ fn dir_size(dir: &Path) -> u64 {
         .sum()
 }
 
-/// Does something while others log in, emit and make accounts. All that changed is on the disk after it.
+/// Runs `action` on the store under background load, then closes the store so that all changes are
+/// on disk.
 async fn with_background_load<F: Future<Output = ()>>(
     dir: &StoreDir,
     action: impl FnOnce(Store) -> F,
@@ -136,7 +136,7 @@ async fn count_sessions(store: &Store) -> usize {
     }
 }
 
-/// As many as made sled 0.34.7 stand still within a few rounds.
+/// Uses enough sessions to stall sled 0.34.7 within a few rounds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_churn_does_not_stall_calls_or_grow_disk() {
     const SESSIONS: usize = 30_000;
@@ -149,7 +149,7 @@ async fn session_churn_does_not_stall_calls_or_grow_disk() {
         .await;
         let max_size = *first.get_or_insert_with(|| 2 * dir_size(&dir.path()));
         with_background_load(&dir, |store| async move {
-            // What is there was read from the disk, with the session of the others.
+            // The sessions were reloaded from disk; the extra one belongs to the background load.
             assert_eq!(count_sessions(&store).await, SESSIONS + 1);
             sweep_sessions(&store, SESSIONS, round).await;
         })

@@ -1,4 +1,4 @@
-//! What opening reports, and when it is refused.
+//! Tests of `Store::open`: its report, locking, and errors.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use tidings_storage::{OpenError, Store, StoreConfig, StoreError};
 use crate::child::ChildProcess;
 use crate::harness::{StoreDir, session};
 
-/// Opens and closes the store. Says whether it was new, closed before, and of this start of the machine.
+/// Opens and closes the store. Returns the report's `fresh`, `clean_stop` and `same_boot` flags.
 async fn open_flags(dir: &StoreDir) -> [bool; 3] {
     let (store, report) = dir.try_open().unwrap();
     assert_eq!(report.rebuilt, None);
@@ -38,9 +38,9 @@ async fn report_detects_reboot() {
     assert_eq!(open_flags(&dir).await, [false, true, false]);
 }
 
-/// As a restored backup has none: nothing is claimed. The log's owner may be cut short before it takes
-/// account of that, and the accounts may be looked at in between: it stays so until the slot table is
-/// written.
+/// Without a state file, as after restoring a backup, all flags are false. They stay false until
+/// the slot table is written, because the log's owner may be killed before it acts on them, and the
+/// store may be opened for account commands in between.
 #[tokio::test]
 async fn missing_state_file_reports_unclean_until_slot_table_is_written() {
     let dir = StoreDir::new();
@@ -120,7 +120,7 @@ fn a_store_open_in_this_process_is_locked() {
     assert!(matches!(dir.try_open(), Err(OpenError::Locked { .. })));
 }
 
-/// A process that knows nothing of our lock file.
+/// Simulates a process that opens sled directly and ignores the store's lock file.
 #[test]
 fn a_store_open_in_bare_sled_is_locked() {
     let dir = StoreDir::new();

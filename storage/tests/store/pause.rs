@@ -1,14 +1,14 @@
-//! A process that was stopped amid its work is not one whose disk hangs.
+//! Tests that a suspended process is not mistaken for a hung disk.
 
 use std::time::{Duration, Instant};
 
 use crate::child::ChildProcess;
 use crate::harness::StoreDir;
 
-/// Longer than a storage thread may be still.
+/// Longer than the storage thread may stall.
 const SUSPEND_DURATION: Duration = Duration::from_secs(7);
 
-/// Long enough for the watcher to look a few times.
+/// Long enough for the watchdog to run a few checks.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(2);
 
 #[test]

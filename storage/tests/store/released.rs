@@ -1,4 +1,5 @@
-//! Folders and backups that earlier releases wrote, in `tests/released`: all that they say they hold is there.
+//! Compatibility tests with data directories and backups written by earlier releases
+//! (`tests/released`).
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +9,7 @@ use tidings_storage::{ApiKey, RestoreOptions, Store, restore};
 
 use crate::harness::StoreDir;
 
-/// One for each earlier format.
+/// Returns one fixture directory for each earlier format.
 fn release_fixtures() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released");
     let found = std::fs::read_dir(dir).unwrap();
@@ -57,7 +58,7 @@ async fn old_data_dirs_open_and_upgrade_without_loss() {
         tar.arg("-C").arg(dir.path().parent().unwrap());
         assert!(tar.status().unwrap().success());
         let mut history = None;
-        // The second time it is of today's format.
+        // The second open sees the upgraded format.
         for _ in 0..2 {
             let (store, report) = dir.try_open().unwrap();
             assert!(!report.fresh && report.rebuilt.is_none(), "{report:?}");

@@ -1,4 +1,5 @@
-//! JSON as nobody writes it: deep, long runs of the shortest values, texts that consist of escapes.
+//! Proptest strategy for pathological JSON: deep nesting, long runs of tiny values, and strings
+//! made of escapes.
 
 use proptest::{
     collection::vec,
@@ -8,13 +9,14 @@ use proptest::{
 
 use crate::repeat_capped;
 
-/// Values nested in one another by one form.
+/// Maximum depth added by one nesting step.
 const MAX_NESTING: usize = 1500;
 
-/// The same value in a row.
+/// Maximum number of repetitions of one value.
 const MAX_RUN_LENGTH: usize = 4000;
 
-/// A text of JSON, nearly always a whole one. `names` are the members that its reader knows.
+/// Generates JSON text, nine times out of ten unmutated. `names` are the keys that the parser under
+/// test knows.
 pub fn json(names: &'static [&'static str]) -> impl Strategy<Value = String> {
     let name = move || {
         prop_oneof![

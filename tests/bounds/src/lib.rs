@@ -1,6 +1,8 @@
-//! What readers of bytes from outside may cost, for the property tests of all crates: the memory that one
-//! takes stays within a small multiple of what it was sent, and inputs that are made to find where it
-//! does not. Random bytes hardly ever nest, repeat or announce anything. [`sim`] has what seeded simulations share.
+//! Test support shared by all crates.
+//!
+//! Checks that a parser of untrusted input allocates no more than a small multiple of the input
+//! size, and generates inputs designed to break that bound. Random bytes are too weak for this:
+//! they rarely nest, repeat or declare large lengths. [`sim`] has helpers for seeded simulations.
 
 pub mod golden;
 mod json;
@@ -14,18 +16,19 @@ pub use json::json;
 pub use msgpack::msgpack;
 pub use mutate::mutated;
 
-/// What most readers may take however short their input is: for buffers, and messages of errors.
+/// Memory that a parser may use regardless of input size, for buffers and error messages.
 pub const BASE_ALLOWANCE_BYTES: usize = 64 << 10;
 
-/// Runs a reader, and fails if it has more memory at any moment than so many times its input, and [`FREE`].
+/// Runs `read` and panics if its peak allocation exceeds `factor` times the input size plus
+/// [`BASE_ALLOWANCE_BYTES`].
 ///
-/// Counted is what this thread allocates, so tests may run beside one another.
+/// Only this thread's allocations count, so tests can run in parallel.
 #[track_caller]
 pub fn assert_memory_bound<T>(factor: usize, input: &[u8], read: impl FnOnce() -> T) -> T {
     assert_memory_bound_with_base(BASE_ALLOWANCE_BYTES, factor, input, read)
 }
 
-/// The same, for a reader that takes another amount in any case.
+/// Like [`assert_memory_bound`], with a custom fixed allowance.
 #[track_caller]
 pub fn assert_memory_bound_with_base<T>(
     base_bytes: usize,
@@ -34,7 +37,8 @@ pub fn assert_memory_bound_with_base<T>(
     read: impl FnOnce() -> T,
 ) -> T {
     let mut value = None;
-    // A panic would leave the counter as it is amid its work.
+    // Catch panics, which would otherwise leave the allocation counter in the middle of a
+    // measurement.
     let run = || value = Some(catch_unwind(AssertUnwindSafe(read)));
     let peak_bytes = allocation_counter::measure(run).bytes_max;
     let value = value
@@ -49,7 +53,7 @@ pub fn assert_memory_bound_with_base<T>(
     value
 }
 
-/// The same value again and again, but no more of it than takes a moment to read.
+/// Repeats `item` up to `count` times, capping the total size so that tests stay fast.
 fn repeat_capped<T: AsRef<[u8]> + Clone>(item: T, count: usize) -> Vec<T> {
     const MAX_TOTAL_BYTES: usize = 20_000;
     let max_count = 1 + MAX_TOTAL_BYTES / (1 + item.as_ref().len());

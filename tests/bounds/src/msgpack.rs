@@ -1,5 +1,5 @@
-//! MessagePack as nobody writes it: maps as keys of maps, lists that announce more than there is, long runs
-//! of the shortest values. <https://github.com/msgpack/msgpack/blob/master/spec.md>
+//! Proptest strategy for pathological MessagePack: maps as map keys, lengths that exceed the input,
+//! and long runs of tiny values. Format: <https://github.com/msgpack/msgpack/blob/master/spec.md>
 
 use proptest::{
     collection::vec,
@@ -9,13 +9,13 @@ use proptest::{
 
 use crate::repeat_capped;
 
-/// Values nested in one another by one form.
+/// Maximum depth added by one nesting step.
 const MAX_NESTING: usize = 20;
 
-/// The same value in a row.
+/// Maximum number of repetitions of one value.
 const MAX_RUN_LENGTH: usize = 4000;
 
-/// A value, nearly always a whole one.
+/// Generates an encoded value, nine times out of ten unmutated.
 pub fn msgpack() -> impl Strategy<Value = Vec<u8>> {
     let valid = leaf().prop_recursive(6, 40, 5, |inner| {
         let pair = (inner.clone(), inner.clone());
@@ -45,7 +45,7 @@ fn leaf() -> BoxedStrategy<Vec<u8>> {
             };
             [&[kind], &bytes[..len]].concat()
         });
-    // The names that emitters use, and what has to be escaped.
+    // Characters that need escaping in JSON, and the keys that emitters use.
     let text = prop_oneof![
         "[a\"\\\\\u{0}-\u{1f}é]{0,20}",
         "(data|nsp|rooms|except|flags|volatile|type|/|_placeholder|num)",
@@ -56,7 +56,7 @@ fn leaf() -> BoxedStrategy<Vec<u8>> {
     let extension = (any::<i8>(), vec(any::<u8>(), 0..12));
     let extension = extension
         .prop_map(|(kind, data)| [&[0xc7, data.len() as u8, kind as u8], &data[..]].concat());
-    // What announces more than there is.
+    // Headers that declare more data than follows.
     let heads = select(b"\xc6\xc9\xdb\xdd\xdf".to_vec());
     let truncated = (heads, any::<u32>(), Just(b"\x01\x01\x01"))
         .prop_map(|(head, len, rest)| [&[head], &len.to_be_bytes()[..], rest].concat());
@@ -85,7 +85,7 @@ fn encode_map(pairs: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
     bytes
 }
 
-/// A value in many of one form: the key of a map, the value of one, the item of a list.
+/// Nests a value `levels` deep: as a map key, a map value or an array item, depending on `form`.
 fn nested((mut value, levels, form): (Vec<u8>, usize, u8)) -> Vec<u8> {
     for _ in 0..levels {
         value = match form {

@@ -1,4 +1,4 @@
-//! What seeded simulations share: their numbers, their seeds, and what they count.
+//! Helpers for seeded simulations: a deterministic RNG, seed ranges, and event counters.
 
 use std::num::NonZero;
 use std::ops::Range;
@@ -6,18 +6,18 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
-/// Numbers that a seed determines: SplitMix64 (Steele, Lea, Flood 2014). `tidings_cluster::mix` has it, too, but its own
-/// tests stand on this crate.
+/// Deterministic RNG: SplitMix64 (Steele, Lea, Flood 2014). `tidings_cluster` has its own copy,
+/// which cannot be used here because its tests depend on this crate.
 #[derive(Debug)]
 pub struct SimRng(u64);
 
 impl SimRng {
-    /// All that follows is the same for the same seed.
+    /// Creates a generator. Equal seeds give equal sequences.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next number.
+    /// Returns the next random number.
     #[expect(clippy::should_implement_trait, reason = "it never ends")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -26,30 +26,30 @@ impl SimRng {
         z ^ (z >> 31)
     }
 
-    /// A number below a bound.
+    /// Returns a number in `0..bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    /// True in so many of a hundred cases.
+    /// Returns true with the given probability in percent.
     pub fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// One of several.
+    /// Returns a random element of `items`.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
 }
 
-/// Makes a `Seen`, which counts what happens.
+/// Defines a struct with one counter for each named simulation event.
 #[macro_export]
 macro_rules! sim_stats {
     ($visible:vis, more than $least:literal: $($what:ident)*) => {
         #[derive(Clone, Debug, Default)]
         $visible struct Seen {
             $($visible $what: u64,)*
-            /// The longest time that it took until all was well.
+            /// Longest time that a run took to converge.
             pub(super) quiet_ms: u64,
         }
 
@@ -59,7 +59,8 @@ macro_rules! sim_stats {
                 self.quiet_ms = self.quiet_ms.max(other.quiet_ms);
             }
 
-            /// A world in which nothing happens proves nothing.
+            /// Asserts that every event occurred often enough. A simulation in which nothing
+            /// happens proves nothing.
             $visible fn assert_all_happened(&self) {
                 let counts = [$(self.$what),*];
                 assert!(counts.into_iter().all(|count| count > $least), "{self:?}");
@@ -68,18 +69,20 @@ macro_rules! sim_stats {
     };
 }
 
-/// A number from the environment.
+/// Reads a number from an environment variable, or returns `default` if it is unset.
 pub fn env_u64(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().expect("it is a number"))
 }
 
-/// The seeds that are to be run: so many, if nothing else is said.
+/// Returns the seeds to run. `TIDINGS_SIM_FIRST` and `TIDINGS_SIM_SEEDS` override the first seed
+/// and the count.
 pub fn seeds(default_count: u64) -> Range<u64> {
     let first = env_u64("TIDINGS_SIM_FIRST", 1);
     first..first + env_u64("TIDINGS_SIM_SEEDS", default_count)
 }
 
-/// Runs the worlds of these seeds on all cores, and adds up what was seen.
+/// Runs one simulation per seed on all cores and sums their statistics. Panics with the seed of a
+/// failing run.
 pub fn run_seeds<Stats: Default + Send>(
     seeds: Range<u64>,
     run: impl Fn(u64) -> Result<Stats, String> + Sync,

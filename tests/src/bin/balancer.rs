@@ -1,5 +1,5 @@
-//! `balancer LISTEN SERVER...` puts the harness's balancer before servers that others started, for
-//! suites with an address built in.
+//! `balancer LISTEN SERVER...` runs the test load balancer in front of already running servers, for
+//! test suites with a hard-coded address.
 
 use std::process::ExitCode;
 

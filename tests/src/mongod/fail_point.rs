@@ -1,4 +1,4 @@
-//! Commands that fail, or take long, on purpose:
+//! Injects errors and delays into MongoDB commands with the `failCommand` fail point:
 //! <https://github.com/mongodb/mongo/wiki/The-%22failCommand%22-fail-point>.
 
 use std::time::Duration;
@@ -7,14 +7,14 @@ use mongodb::bson::{Document, doc};
 
 use super::{Mongod, with_timeout};
 
-/// What happens to commands.
+/// Builder for a `failCommand` fail point.
 pub struct FailPoint {
     commands: Vec<String>,
     data: Document,
 }
 
 impl FailPoint {
-    /// These commands, such as `find`; each as clients send it.
+    /// Selects the commands to affect by their wire names, such as `find`.
     pub fn commands<const N: usize>(commands: [&str; N]) -> FailPoint {
         FailPoint {
             commands: commands.map(str::to_owned).into(),
@@ -22,13 +22,13 @@ impl FailPoint {
         }
     }
 
-    /// They are answered with this error.
+    /// Makes the commands fail with this error code.
     pub fn with_code(mut self, code: i32) -> FailPoint {
         self.data.insert("errorCode", code);
         self
     }
 
-    /// They take so much longer.
+    /// Delays the commands by `delay`.
     pub fn with_delay(mut self, delay: Duration) -> FailPoint {
         let delay = i64::try_from(delay.as_millis()).expect("a delay is short");
         self.data.insert("blockConnection", true);
@@ -36,7 +36,7 @@ impl FailPoint {
         self
     }
 
-    /// The connection is closed in their place.
+    /// Closes the connection instead of running the commands.
     pub fn close_connection(mut self) -> FailPoint {
         self.data.insert("closeConnection", true);
         self
@@ -44,7 +44,8 @@ impl FailPoint {
 }
 
 impl Mongod {
-    /// Has commands of Tidings fail until [`Mongod::heal`]; the test's own do not.
+    /// Enables the fail point until [`Mongod::clear_fail_point`]. It affects only the daemon's
+    /// commands, not the test's.
     pub async fn fail(&self, fail: FailPoint) {
         let mut data = fail.data;
         data.insert("failCommands", fail.commands);
@@ -53,7 +54,7 @@ impl Mongod {
             .await;
     }
 
-    /// No command fails on purpose any more.
+    /// Disables the fail point.
     pub async fn clear_fail_point(&self) {
         self.configure_fail_point(doc! { "mode": "off" }).await;
     }

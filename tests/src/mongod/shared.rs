@@ -1,4 +1,4 @@
-//! One server for all tests of a program that only read and write.
+//! One MongoDB server shared by all tests of a binary that only read and write data.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -14,8 +14,8 @@ use super::{
 };
 use crate::{eventually, port};
 
-/// Ends the server with the program that started it, however that ends: the pipe that it waits on
-/// closes. `$1` is the server's folder, the rest its command line.
+/// Shell script that runs the server, and kills it when stdin closes, so that it never outlives the
+/// test binary. `$1` is the server's directory; the other arguments are its command line.
 const SUPERVISOR_SCRIPT: &str = r#"dir=$1; shift
 "$@" >"$dir/log" 2>&1 &
 read -r _
@@ -23,17 +23,17 @@ kill -9 $!
 wait
 rm -rf "$dir""#;
 
-/// The server, and what its end hangs on.
+/// The shared server.
 struct SharedServer {
-    /// Without its database: `mongodb://HOSTS/`, and the options.
+    /// Parts of the connection string before and after the database name.
     uri: (String, String),
-    /// Its pipe is open while the program lives.
+    /// The supervisor shell, whose stdin stays open while this process lives.
     _supervisor: Option<Child>,
 }
 
 static SHARED_SERVER: OnceCell<SharedServer> = OnceCell::const_new();
 
-/// A test's own database on the server that all tests share.
+/// A test's private database on the shared server.
 pub struct SharedMongo {
     uri: String,
     name: String,
@@ -41,7 +41,7 @@ pub struct SharedMongo {
 }
 
 impl Mongod {
-    /// A database of one's own on a replica set that all tests of this program share.
+    /// Returns a private database on the replica set that all tests of this binary share.
     pub async fn shared() -> SharedMongo {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let server_handle = SHARED_SERVER.get_or_init(start).await;
@@ -55,12 +55,12 @@ impl Mongod {
 }
 
 impl SharedMongo {
-    /// The connection string to the database.
+    /// Returns the database's connection string.
     pub fn uri(&self) -> &str {
         &self.uri
     }
 
-    /// The database.
+    /// Returns a handle to the database.
     pub fn database(&self) -> Database {
         self.client.database(&self.name)
     }
@@ -77,7 +77,7 @@ async fn start() -> SharedServer {
             _supervisor: None,
         };
     }
-    // The watcher removes it.
+    // The supervisor script removes the directory.
     let dir = new_temp_dir().keep();
     let port = port::free();
     let kind = ServerOptions {

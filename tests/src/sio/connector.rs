@@ -1,4 +1,4 @@
-//! What a client shows when it connects.
+//! Connection options and handshake of the test Socket.IO client.
 
 use serde_json::{Value, json};
 
@@ -6,45 +6,45 @@ use super::SioClient;
 use super::wire::namespace_prefix;
 use crate::engine_ws::{EngineWs, UpgradeError};
 
-/// A client to be.
+/// Builder for a Socket.IO client connection.
 #[derive(Debug, Clone)]
 pub struct Connector {
-    /// `127.0.0.1:PORT`
+    /// Server address, `127.0.0.1:PORT`.
     address: String,
-    /// `/socket.io/` unless a test says otherwise.
+    /// Endpoint path, `/socket.io/` by default.
     path: String,
-    /// `/` or another.
+    /// Namespace to join, `/` by default.
     namespace: String,
-    /// The CONNECT payload; `null` sends none.
+    /// CONNECT payload; `null` sends none.
     auth: Value,
-    /// Added to the handshake's query.
+    /// Extra query parameters for the handshake.
     query: String,
-    /// Added to the handshake's request.
+    /// Extra headers for the handshake.
     headers: Vec<(String, String)>,
 }
 
-/// Why a client did not connect.
+/// Reason why a client failed to connect.
 #[derive(Debug)]
 pub enum ConnectFailure {
-    /// The upgrade was answered with an HTTP error.
+    /// The WebSocket upgrade got an HTTP error.
     UpgradeRejected(UpgradeError),
-    /// CONNECT_ERROR: `message` and `data`.
+    /// The server sent CONNECT_ERROR, with `message` and `data`.
     ConnectError(Value),
-    /// The transport closed first, with this close frame.
+    /// The transport closed before the CONNECT reply, with this close frame if any.
     Closed(Option<(u16, String)>),
 }
 
-/// What a connection recovers with.
+/// The pid and offset that a client presents to recover missed events.
 #[derive(Debug, Clone)]
 pub struct RecoveryToken {
-    /// The private id given at CONNECT.
+    /// Private id from the CONNECT reply.
     pub pid: String,
-    /// The last offset seen.
+    /// Last offset received.
     pub offset: Option<String>,
 }
 
 impl Connector {
-    /// A client for `address` in `/`, with no credentials.
+    /// Creates a builder for the namespace `/` at `address`, without credentials.
     pub fn to(address: &str) -> Connector {
         Connector {
             address: address.to_owned(),
@@ -56,7 +56,7 @@ impl Connector {
         }
     }
 
-    /// Joins another namespace.
+    /// Sets the namespace to join.
     pub fn namespace(mut self, namespace: &str) -> Connector {
         self.namespace = namespace.to_owned();
         self
@@ -68,7 +68,7 @@ impl Connector {
         self
     }
 
-    /// Presents what an earlier connection left.
+    /// Adds the pid and offset of an earlier connection to the CONNECT payload.
     pub fn recover(mut self, recovery: &RecoveryToken) -> Connector {
         if self.auth.is_null() {
             self.auth = json!({});
@@ -93,7 +93,7 @@ impl Connector {
         self
     }
 
-    /// Opens the connection and stops there: what follows is up to the test.
+    /// Performs only the Engine.IO handshake, and leaves Socket.IO packets to the test.
     pub async fn open_engine(&self) -> Result<EngineWs, UpgradeError> {
         let query = format!("EIO=4&transport=websocket{}", self.query);
         let mut ws =
@@ -102,7 +102,7 @@ impl Connector {
         Ok(ws)
     }
 
-    /// Connects.
+    /// Connects and waits for the CONNECT reply.
     pub async fn connect(&self) -> Result<SioClient, ConnectFailure> {
         let mut ws = self
             .open_engine()
@@ -121,7 +121,7 @@ impl Connector {
         Ok(client)
     }
 
-    /// Connects where the upgrade is to be refused; gives the answer to it.
+    /// Connects, asserts that the upgrade is rejected, and returns the error response.
     pub async fn upgrade_error(&self) -> UpgradeError {
         match self.connect().await {
             Err(ConnectFailure::UpgradeRejected(upgrade_error)) => upgrade_error,
@@ -130,7 +130,7 @@ impl Connector {
         }
     }
 
-    /// Connects where a CONNECT_ERROR is due; gives its payload.
+    /// Connects, asserts that the server sends CONNECT_ERROR, and returns its payload.
     pub async fn connect_error(&self) -> Value {
         match self.connect().await {
             Err(ConnectFailure::ConnectError(error)) => error,

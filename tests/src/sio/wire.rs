@@ -1,4 +1,4 @@
-//! Packets as they are written and read, and the task between them and the connection.
+//! Packet encoding helpers, and the task that drives the client's connection.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -7,13 +7,13 @@ use tokio::sync::mpsc;
 use super::{SioEvent, SocketEnd};
 use crate::engine_ws::{EngineWs, Incoming};
 
-/// To be written.
+/// A message to write to the WebSocket.
 pub(super) enum Outgoing {
     Text(String),
     Binary(Bytes),
 }
 
-/// A packet of the client's namespace, whole.
+/// A complete packet of the client's namespace, with its attachments.
 #[derive(Debug, Clone)]
 pub(super) enum Packet {
     Event(SioEvent),
@@ -21,14 +21,14 @@ pub(super) enum Packet {
     End(SocketEnd),
 }
 
-/// Answers pings, writes what is queued, hands on the rest, until either side ends.
+/// Answers pings, writes queued packets and forwards received ones, until either side closes.
 pub(super) async fn run_connection(
     mut ws: EngineWs,
     mut to_write: mpsc::Receiver<Outgoing>,
     read: mpsc::Sender<Incoming>,
 ) {
     loop {
-        // Both are cancel-safe: a message or packet is either taken or left.
+        // Both branches are cancel-safe.
         tokio::select! {
             outgoing = to_write.recv() => match outgoing {
                 Some(Outgoing::Text(text)) => ws.send(text).await,
@@ -66,7 +66,7 @@ pub(super) fn parse(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_else(|e| panic!("{json:?}: {e}"))
 }
 
-/// `/nsp,` as it stands in a packet; nothing for the main namespace.
+/// Returns the `/nsp,` prefix of a packet, which is empty for the main namespace.
 pub(super) fn namespace_prefix(namespace: &str) -> String {
     if namespace == "/" {
         String::new()

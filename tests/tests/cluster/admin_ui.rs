@@ -1,5 +1,4 @@
-//! The admin UI on two nodes: what one shows is of both, what it does is done on both, and a login
-//! is known to both.
+//! Tests of the Admin UI on two nodes: its view, its actions and its logins span both.
 
 use serde_json::{Value, json};
 use tidings_tests::node::password_hash;
@@ -7,7 +6,7 @@ use tidings_tests::{Cluster, RunningNode, SioClient};
 
 const PASSWORD: &str = "of the operator";
 
-/// The settings of every node.
+/// Returns the settings for every node.
 fn settings() -> [(&'static str, Value); 4] {
     [
         ("auth.secrets", json!(["shared by all nodes"])),
@@ -22,7 +21,7 @@ async fn connect_admin(node: &RunningNode, auth: Value) -> SioClient {
     connecting.connect().await.expect("the login is good")
 }
 
-/// The next event of that name that fits.
+/// Waits for an event called `name` whose arguments satisfy `predicate`, and returns them.
 async fn wait_for_event(
     admin: &mut SioClient,
     name: &str,
@@ -67,7 +66,7 @@ async fn admin_ui_spans_all_nodes() {
         wait_for_event(&mut admin, "server_stats", is_from_server).await;
     }
 
-    // What happens on the other node.
+    // Activity on the other node is reported.
     let carol = cluster["b"].connect_as("carol").await;
     let is_carol = |args: &[Value]| args[0]["id"] == carol.sid();
     wait_for_event(&mut admin, "socket_connected", is_carol).await;
@@ -81,7 +80,7 @@ async fn admin_ui_spans_all_nodes() {
     });
     assert_eq!(sent.await[2], json!(["e", 1]));
 
-    // What is done on the other node.
+    // Actions apply on the other node.
     admin
         .emit("_disconnect", json!(["/", false, "news:x"]))
         .await;
@@ -90,12 +89,12 @@ async fn admin_ui_spans_all_nodes() {
     admin.emit("emit", json!(["/", null, "all"])).await;
     alice.expect("all").await;
 
-    // The login, there.
+    // The login is valid on the other node.
     let mut other = connect_admin(&cluster["b"], json!({"sessionId": session})).await;
     let all = wait_for_event(&mut other, "all_sockets", |_| true).await;
     assert!(socket_ids(&all[0]).contains(&alice.sid()), "{all:?}");
 
-    // A node that is gone takes its sockets with it.
+    // The sockets of a dead node disappear.
     cluster["b"].kill9();
     let again = wait_for_event(&mut admin, "all_sockets", |_| true).await;
     assert!(!socket_ids(&again[0]).contains(&carol.sid()), "{again:?}");

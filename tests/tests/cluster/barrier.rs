@@ -1,11 +1,13 @@
-//! What an acknowledged subscribe promises: every later emit accepted anywhere arrives.
+//! Tests of the interest barrier: once a subscribe is acknowledged, later emits on any node are
+//! delivered.
 
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tidings_tests::{Cluster, RunningCluster};
 
-/// Subscribes on one node and, at the acknowledgement, emits on others, each time to another room.
+/// Repeatedly subscribes to a new room on one node, and emits on the others as soon as the
+/// acknowledgement arrives.
 async fn assert_no_loss_after_subscribe(
     cluster: &RunningCluster,
     on: &str,

@@ -1,5 +1,5 @@
-//! No sticky sessions: what reaches a node that does not hold the connection is carried to the one
-//! that does, and neither client nor application can tell.
+//! Tests of client proxying, which makes sticky sessions unnecessary: a node transparently forwards
+//! requests to the node that owns the connection.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -15,14 +15,14 @@ use tidings_tests::{
 
 const PATH: &str = "/socket.io/";
 
-/// How soon the others stop routing to a node that died.
+/// Maximum time until peers stop routing to a dead node.
 const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
 
 fn three_nodes() -> Cluster {
     Cluster::of(["a", "b", "c"])
 }
 
-/// Sockets that a node itself has.
+/// Returns the number of sockets that this node itself owns.
 async fn local_socket_count(node: &RunningNode) -> usize {
     let metrics = RawHttp::get(node.private(), "/metrics").await;
     let lines = metrics.text().lines();
@@ -32,7 +32,7 @@ async fn local_socket_count(node: &RunningNode) -> usize {
         .sum()
 }
 
-/// A session that one node holds and whose requests go to another, in a namespace already.
+/// Opens a polling session on `owner`, and joins `/` with requests sent through `proxy`.
 async fn proxied_polling_session(owner: &RunningNode, proxy: &RunningNode) -> EnginePolling {
     let (session, _) = EnginePolling::open(owner.public(), PATH).await;
     let session = session.with_address(proxy.public());
@@ -41,12 +41,12 @@ async fn proxied_polling_session(owner: &RunningNode, proxy: &RunningNode) -> En
     session
 }
 
-/// The same over a WebSocket.
+/// Like `proxied_polling_session`, then upgrades to a WebSocket through `proxy`.
 async fn proxied_websocket(owner: &RunningNode, proxy: &RunningNode) -> EngineWs {
     let session = proxied_polling_session(owner, proxy).await;
     let mut ws = EngineWs::connect(proxy.public(), PATH, &session.upgrade_query()).await;
     upgrade(&session, &mut ws).await;
-    // The holder has seen the last packet of the upgrade by then.
+    // After a round trip, the owner has processed the final upgrade packet.
     assert_round_trip(&mut ws).await;
     ws
 }
@@ -68,7 +68,7 @@ async fn assert_upgrade_rejected(session: &EnginePolling, proxy: &RunningNode) {
     );
 }
 
-/// Asks for something that is acknowledged.
+/// Sends an event and asserts that it is acknowledged.
 async fn assert_round_trip(ws: &mut EngineWs) {
     ws.send(r#"421["subscribe:news",{"topic":"A"}]"#).await;
     let response = ws.text_skipping_pings().await;
@@ -100,7 +100,7 @@ mod requests {
             .await;
         assert!(session.with_address(there).poll().await[0].starts_with("430["));
 
-        // A poll waits at one node while packets come in at another.
+        // A poll waits on one node while packets are posted to another.
         let mut waiting = session.start_get().await;
         session
             .with_address(there)
@@ -153,7 +153,7 @@ mod requests {
         assert_eq!(session.post("4".repeat(3000)).await.status, 413);
 
         let waiting = session.start_get().await;
-        // It goes another way than the next, and must be there first.
+        // The second poll takes a different route; make sure that this one arrives first.
         tokio::time::sleep(Duration::from_millis(500)).await;
         let second = session.with_address(nodes["c"].public()).get().await;
         assert_eq!((second.status, second.text()), (400, ""));
@@ -233,7 +233,7 @@ mod websockets {
             [1, 0]
         );
 
-        // Larger than all that may be on its way at once.
+        // Larger than the flow control window.
         let large = "x".repeat(700_000);
         let emit = json!({"broadcast": true, "event": "large", "data": large});
         nodes["c"].emit(emit).await;
@@ -257,7 +257,7 @@ mod websockets {
 
         let mut ws = proxied_websocket(&nodes["a"], &nodes["b"]).await;
         nodes["a"].signal_term();
-        // It named no page.
+        // No 1013 close frame: the client sent no `Origin` or `User-Agent`, like the .NET client.
         assert_eq!(wait_for_close_frame(&mut ws).await, None);
         assert!(
             nodes["a"]
@@ -361,7 +361,7 @@ mod websockets {
 
     #[tokio::test]
     async fn slow_readers_do_not_block_other_tunnels() {
-        /// More than links, sockets and outboxes hold for one, and enough to fill a link.
+        /// Enough to overflow the link, socket buffers and outbox of a client, and to fill a link.
         const EMITS: usize = 200;
         const SLOW: usize = 8;
         let nodes = three_nodes().config("limits.outbox", "4MiB").start().await;
@@ -444,7 +444,7 @@ mod nodes {
     }
 }
 
-/// Real clients, behind a balancer that sends each TCP connection to the next node.
+/// Real clients behind a round-robin TCP load balancer.
 mod clients {
     use super::*;
 
@@ -470,7 +470,7 @@ mod clients {
         javascript_client_polls: run_javascript_client("polling"),
     }
 
-    /// With a session that one node made, and the channels of the product.
+    /// Runs the Python client with the default channels and a session created on one node.
     async fn run_python_client(client: &str, transports: &str) {
         let (key, mut nodes) = (new_key(), Vec::<RunningNode>::new());
         for name in ["a", "b", "c"] {

@@ -1,4 +1,5 @@
-//! Conflated rooms across nodes: a first subscriber gets the value that was accepted last anywhere.
+//! Tests of conflated rooms across nodes: a node's first subscriber gets the latest value accepted
+//! on any node.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ async fn subscribe(client: &mut SioClient) {
     client.subscribe("prices", json!({"item": "x"})).await;
 }
 
-/// The values that come until nothing more does.
+/// Collects values until the client stays silent.
 async fn received_values(client: &mut SioClient) -> Vec<Value> {
     let mut received_values = Vec::new();
     while let Ok(event) = tokio::time::timeout(3 * SILENCE_PERIOD, client.next_event()).await {
@@ -48,7 +49,7 @@ mod first_subscriber {
         assert_eq!(received_values(&mut bob).await, [1]);
     }
 
-    /// This one is deeper than what clients may send.
+    /// The value is nested more deeply than clients may send.
     #[tokio::test]
     async fn gets_deeply_nested_value() {
         let cluster = two_nodes().await;
@@ -67,7 +68,7 @@ mod first_subscriber {
     async fn never_gets_older_value_after_newer() {
         let cluster = two_nodes().await;
         emit_price(&cluster, "a", 1).await;
-        // Clocks of nodes need not agree, but a later emit is later by more than they are measured.
+        // Values are ordered by node clocks, so leave a gap larger than their resolution.
         tokio::time::sleep(Duration::from_millis(50)).await;
         emit_price(&cluster, "b", 2).await;
         for (node, user) in [("a", "alice"), ("b", "bob")] {
@@ -99,7 +100,8 @@ mod later_subscriber {
     }
 }
 
-/// A live event names the recoverable ones before it, and waits for them at the peer.
+/// A live event lists the recoverable events before it and waits for them on the peer. A conflated
+/// value must not.
 #[tokio::test]
 async fn conflated_value_does_not_wait_for_unrelated_recoverable_events() {
     let cluster = cluster_with_prices()

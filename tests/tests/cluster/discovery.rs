@@ -1,4 +1,4 @@
-//! How nodes find each other: identical settings, seed names, changing addresses, departures.
+//! Tests of node discovery: identical settings, seed names, changing addresses, and departures.
 
 use std::fs;
 use std::process::Command;
@@ -12,7 +12,7 @@ use tidings_tests::{Cluster, Node, RunningNode, cases, eventually, port};
 
 const CLUSTER_SECRET: &str = "q7Lm2Xc9Vb4Nz8Kd1Rf6Tg3Yh5Uj0PwA";
 
-/// Hosts in network namespaces, whose only name service is a file of the test.
+/// Hosts in network namespaces that resolve names only from a hosts file controlled by the test.
 struct Hosts {
     network: Network,
     hosts_file: NamedTempFile,
@@ -39,7 +39,7 @@ impl Hosts {
         assert!(status.expect("ip runs").success(), "ip {arguments}");
     }
 
-    /// Gives a host one address in place of all others.
+    /// Replaces all addresses of a host with `address`.
     fn set_address(&self, host: usize, address: &str) {
         self.ip(host, "address flush dev eth0 scope global");
         let rest = match address.contains(':') {
@@ -58,7 +58,7 @@ impl Hosts {
         fs::write(&self.hosts_file, lines.concat()).expect("it can be written");
     }
 
-    /// A replica on a host: all have the same settings, and differ only in their host names.
+    /// Returns a builder for a replica on `host`. Replicas differ only in their host names.
     fn replica(&self, host: usize, size: usize) -> Node {
         let enter = format!(
             "mount --bind {} /etc/hosts && mount --bind {} /etc/nsswitch.conf && \
@@ -77,7 +77,7 @@ impl Hosts {
     }
 }
 
-/// The peers in a node's list, asked by its admin socket.
+/// Returns a node's peer list, queried through its admin socket.
 fn peers(node: &RunningNode) -> Vec<Value> {
     let status = node.command(&["cluster", "status", "--json"], "").1;
     let status: Value = serde_json::from_str(&status).unwrap_or_default();
@@ -99,7 +99,8 @@ async fn wait_for_log(node: &RunningNode, text: &str) {
     eventually(&what, async || node.log().contains(text)).await;
 }
 
-/// A cold start while the seed name is still empty, then a restart of all at new addresses.
+/// Cold-starts two replicas while the seed name does not resolve yet, then restarts both at new
+/// addresses.
 async fn assert_identical_replicas_form_cluster(prefix: &str) {
     let hosts = Hosts::new(2);
     let move_to = |first: usize| -> Vec<String> {
@@ -192,7 +193,8 @@ async fn node_logs_unreachable_advertise_address() {
     let node = cluster_node("b", &key).config("cluster.seeds", json!([first.cluster_address()]));
     let node = node.config("cluster.advertise", wrong.as_str()).launch();
     wait_for_log(&node, &format!("must reach this one at {wrong}")).await;
-    // A drain would wait in vain to hand its cookie secret to the unreachable peer.
+    // Kill the node: a drain would wait in vain to replicate its cookie secret to the unreachable
+    // peer.
     first.kill9();
 }
 
@@ -207,7 +209,7 @@ async fn killed_node_rejoins_at_new_address() {
     assert_eq!(cluster["a"].peer_status("b").await["address"], moved);
 }
 
-/// Replaces the peer of a node again and again, each time under a new name.
+/// Replaces a node's only peer `count` times, each time under a new name.
 async fn replace_peer_repeatedly(count: usize) {
     let key = new_key();
     let witness = cluster_node("witness", &key).start().await;

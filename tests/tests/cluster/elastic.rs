@@ -1,4 +1,4 @@
-//! A cluster whose nodes are replaced, added and removed under load, with no operator command.
+//! Tests that replace, add and remove nodes under load, without any operator command.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ async fn replace_oldest(fleet: &mut Fleet, round: usize) {
         fleet.add(1).await;
         fleet.terminate(0..1).await;
     } else {
-        // One failure at a time is what two copies can bear.
+        // Two replicas tolerate only one failure at a time.
         fleet.wait_until_replicated().await;
         fleet.kill_oldest().await;
         fleet.add(1).await;
@@ -35,7 +35,7 @@ async fn node_churn_loses_no_events() {
         replace_oldest(&mut fleet, round).await;
     }
     fleet.add(2).await;
-    // Some slots have both copies in a minority of two.
+    // Some slots have both replicas within a minority of two.
     partition_and_heal(&fleet, 2).await;
     fleet.terminate(0..2).await;
     partition_and_heal(&fleet, 1).await;
@@ -70,8 +70,8 @@ async fn fifty_replacements_and_scaling_to_twelve_lose_nothing() {
     assert!(result["notKept"].as_u64() > Some(0), "{result}");
 }
 
-/// Three nodes of commit d454573, the last with a fixed roster, under load. Nodes that start from
-/// now on run the current program.
+/// Starts three nodes of commit d454573, the last with a fixed roster, and puts load on them. Nodes
+/// started afterwards run the current binary.
 async fn previous_version_fleet(capacity: usize) -> Fleet {
     let previous = std::env::var_os("TIDINGS_PREVIOUS").expect("tests/run --long sets it");
     let mut fleet = Fleet::new(capacity);
@@ -101,7 +101,8 @@ async fn an_upgrade_in_place_loses_nothing() {
 #[ignore = "needs the previous version; tests/run --long runs it"]
 async fn an_upgrade_by_replacement_loses_nothing() {
     let mut fleet = previous_version_fleet(5).await;
-    // The previous version cannot list its sessions, so one node brings them along on its disk.
+    // The previous version cannot list its sessions, so one node is upgraded in place to preserve
+    // them.
     fleet.replicas[2].node.restart().await;
     fleet.wait_until_settled().await;
     for _ in 0..2 {

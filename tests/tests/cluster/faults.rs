@@ -1,5 +1,5 @@
-//! Nodes that are killed, stopped, or started again: how soon the others notice, what their clients
-//! see of it, and that all is in step again afterwards.
+//! Tests with killed, frozen and restarted nodes: failure detection time, the effect on clients,
+//! and convergence afterwards.
 
 use std::time::{Duration, Instant};
 
@@ -8,17 +8,17 @@ use tidings_tests::{
     Cluster, RunningCluster, RunningNode, SioClient, Traffic, assert_within, cases,
 };
 
-/// How soon after its death nothing is routed to a node any more.
+/// Maximum time until peers stop routing to a dead node.
 const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
 
-/// How soon the nodes are in step after what kept them apart is gone.
+/// Maximum time until the nodes are in sync after a fault ends.
 const CONVERGENCE_LIMIT: Duration = Duration::from_secs(5);
 
 async fn three_nodes() -> RunningCluster {
     Cluster::of(["a", "b", "c"]).start().await
 }
 
-/// The bit of a peer is gone from the routes once it is not alive.
+/// Broadcasts from `node` and asserts that `client` receives the event.
 async fn assert_broadcast_reaches(node: &RunningNode, client: &mut SioClient, data: Value) {
     node.emit(json!({"broadcast": true, "event": "e", "data": data}))
         .await;
@@ -33,7 +33,7 @@ async fn a_killed_node_is_routed_around_and_not_waited_for() {
     let _carol = cluster["c"].connect_as("carol").await;
     cluster["c"].kill9();
     let killed_at = Instant::now();
-    // Clients of the others notice nothing meanwhile.
+    // Clients of the other nodes are unaffected meanwhile.
     let mut slowest = Duration::ZERO;
     while cluster["a"].peer_status("c").await["alive"] == true {
         assert!(
@@ -69,7 +69,7 @@ async fn responses_list_unresponsive_node_as_unreachable() {
     let cluster = three_nodes().await;
     let mut alice = cluster["a"].connect_as("alice").await;
     cluster["b"].freeze();
-    // Not yet known to be gone: it is asked, and not for ever.
+    // The node is not yet considered dead, so it is queried, with a timeout.
     let started_at = Instant::now();
     let request = json!({"user": "alice", "event": "q", "data": 1, "ack": {"timeoutMs": 400}});
     let (sockets, ended, ()) = tokio::join!(
@@ -110,7 +110,7 @@ async fn assert_resyncs_after_freeze(time: Duration) {
         cluster.wait_for_peer_liveness(name, "c", false).await;
     }
     assert_within(FAILURE_DETECTION_LIMIT, frozen_at);
-    // What changes meanwhile is what it must learn.
+    // Create state that the frozen node must learn later.
     let mut late = cluster["b"].news_subscriber("late", "meanwhile").await;
     let acked = Instant::now();
     late.subscribe_news("meanwhile-2").await;
@@ -127,7 +127,7 @@ async fn assert_resyncs_after_freeze(time: Duration) {
     cluster["c"].emit_to_room("news:meanwhile", "e", 1).await;
     late.expect("e").await;
     cluster["b"].emit_to_room("news:before", "e", 2).await;
-    // What waited for it while nobody knew may have come first; nothing of it twice.
+    // Events queued before the freeze was detected may arrive first, but none twice.
     assert_eq!(carol.expect("e").await.args[0], 2);
     traffic.stop().await.assert_exactly_once();
 }
@@ -138,7 +138,7 @@ async fn restarted_node_gets_new_generation() {
     let mut alice = cluster["a"].news_subscriber("alice", "x").await;
     let old = cluster["b"].peer_status("c").await["generation"].clone();
     cluster["c"].kill9();
-    // At once: before the others have noticed that it was gone.
+    // Restart before the others have detected the crash.
     cluster["c"].start_again().await;
     let elapsed = cluster.wait_for_sync().await;
     assert!(elapsed < CONVERGENCE_LIMIT, "{elapsed:?}");

@@ -1,5 +1,5 @@
-//! An orchestrator for tests: it starts replicas with identical settings, empty disks and new
-//! addresses, keeps a seed name up to date, and tells the clients' balancer which nodes serve.
+//! A test orchestrator. It starts replicas with identical settings, empty disks and new addresses,
+//! keeps the seed name up to date, and tells the clients' load balancer which nodes are serving.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub(super) struct Replica {
 }
 
 pub(super) struct Fleet {
-    /// From the oldest to the newest.
+    /// Running replicas, oldest first.
     pub(super) replicas: Vec<Replica>,
     clients: Option<RunningScript>,
     next_netns_index: usize,
@@ -36,7 +36,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Prepares for `capacity` replicas over the whole test.
+    /// Creates a fleet that can start `capacity` replicas over the whole test.
     pub(super) fn new(capacity: usize) -> Fleet {
         Fleet {
             replicas: Vec::new(),
@@ -48,7 +48,7 @@ impl Fleet {
         }
     }
 
-    /// Starts three replicas, and waits until they keep events.
+    /// Starts three replicas and waits until they can commit events.
     pub(super) async fn with_three_replicas(capacity: usize) -> Fleet {
         let mut fleet = Fleet::new(capacity);
         fleet.add(3).await;
@@ -67,7 +67,8 @@ impl Fleet {
         std::os::unix::fs::symlink(program, link).expect("a link can be made");
     }
 
-    /// The settings of the next replica. Only its name and address are its own.
+    /// Returns the namespace index and builder for the next replica. Only its name and address are
+    /// unique.
     pub(super) fn next_node(&mut self) -> (usize, Node) {
         let netns_index = self.next_netns_index;
         self.next_netns_index += 1;
@@ -98,13 +99,13 @@ impl Fleet {
         (netns_index, node)
     }
 
-    /// Starts replicas at once, and waits until they are ready.
+    /// Starts `count` new replicas in parallel, and waits until they are ready.
     pub(super) async fn add(&mut self, count: usize) {
         let nodes = (0..count).map(|_| self.next_node()).collect();
         self.start(nodes).await;
     }
 
-    /// Starts these replicas at once, and waits until they are ready.
+    /// Starts the given replicas in parallel, and waits until they are ready.
     pub(super) async fn start(&mut self, nodes: Vec<(usize, Node)>) {
         for mut replica in self.launch(nodes) {
             replica.node.wait_until_listening().await;
@@ -127,7 +128,7 @@ impl Fleet {
         launched.collect()
     }
 
-    /// Lets nothing pass between these future replicas and the running ones.
+    /// Cuts the network between these not yet started replicas and the running ones.
     pub(super) fn cut_off_from_replicas(&self, nodes: &[(usize, Node)]) {
         for (netns_index, _) in nodes {
             for replica in &self.replicas {
@@ -178,7 +179,8 @@ impl Fleet {
         self.network.heal();
     }
 
-    /// Waits until exactly the running replicas are counted, and hold all slots with two copies.
+    /// Waits until the roster consists of exactly the running replicas, and every slot has two
+    /// copies on them.
     pub(super) async fn wait_until_settled(&self) {
         self.wait_until("the cluster is settled", async |fleet| {
             let views = fleet.views().await;
@@ -191,7 +193,8 @@ impl Fleet {
         .await;
     }
 
-    /// Waits until the running replicas hold all slots with two copies, so that another may fail.
+    /// Waits until every slot has two copies on running replicas, so that another failure is
+    /// tolerated.
     pub(super) async fn wait_until_replicated(&self) {
         self.wait_until("all slots have two copies", async |fleet| {
             is_fully_replicated(&fleet.views().await)
@@ -242,7 +245,7 @@ impl Fleet {
         self.clients = Some(script);
     }
 
-    /// Ends the clients, asserts what must hold whatever happened, and returns their counts.
+    /// Stops the clients, asserts the delivery invariants, and returns the clients' statistics.
     pub(super) async fn audit(&mut self) -> Value {
         let mut clients = self.clients.take().expect("the clients were started");
         clients.send_line("END").await;
@@ -266,7 +269,7 @@ impl Fleet {
 }
 
 impl Drop for Fleet {
-    /// All drain at once, so that none hands its slots to another.
+    /// Drains all replicas in parallel, so that none hands its slots over to another.
     fn drop(&mut self) {
         self.replicas
             .iter()
@@ -274,7 +277,8 @@ impl Drop for Fleet {
     }
 }
 
-/// Whether these views of the slots, one of each running node, show all slots kept by those nodes.
+/// Returns whether the slot views, one per running node, show every slot fully replicated on those
+/// nodes.
 fn is_fully_replicated(views: &[Value]) -> bool {
     let is_running = |id: &Value| views.iter().any(|view| view["node"] == *id);
     let owned = views.iter().flat_map(|view| {

@@ -1,4 +1,4 @@
-//! Readiness, liveness and the reasons of a degraded node.
+//! Tests of readiness, liveness, and the reasons reported by a degraded node.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tidings_tests::cluster::{cluster_node, new_key};
 use tidings_tests::netns::Network;
 use tidings_tests::{Cluster, FakeSystemd, RawHttp, RunningNode, Script, eventually, port};
 
-/// The status codes of `/health`, `/health/ready` and `/health/live`.
+/// Returns the status codes of `/health`, `/health/ready` and `/health/live`.
 async fn probe_statuses(address: &str) -> Vec<u16> {
     let mut probe_statuses = Vec::new();
     for path in ["/health", "/health/ready", "/health/live"] {
@@ -48,7 +48,7 @@ async fn new_node_is_live_but_not_ready_until_joined() {
         .config("listen.private", private.as_str())
         .launch();
 
-    // An operator's `systemctl start` returns, and systemd does not kill the node.
+    // `READY=1` lets `systemctl start` return, and keeps systemd from killing the node.
     let notified = systemd.expect("READY=1").await;
     let status = format!("STATUS=waiting for the cluster: {other}: no answer");
     assert!(notified.contains(&status), "{notified}");
@@ -143,7 +143,8 @@ async fn only_the_minority_of_a_partition_is_degraded() {
 async fn a_draining_node_is_alive_but_not_ready() {
     let node = cluster_node("a", &new_key()).config("drain.spread", "14s");
     let mut node = node.start().await;
-    // Each is moved at a random moment of the spread, and the drain lasts until the last one.
+    // Each client is disconnected at a random time within the spread, and the drain lasts until the
+    // last one.
     let mut clients = Vec::new();
     for number in 0..20 {
         clients.push(node.connect_as(&format!("user-{number}")).await);

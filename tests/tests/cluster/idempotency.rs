@@ -1,4 +1,4 @@
-//! An emit that is repeated at another node: whoever had it does not get it again.
+//! Tests that an emit retried on another node with the same idempotency key is not delivered twice.
 
 use serde_json::json;
 use tidings_tests::{Cluster, SILENCE_PERIOD};

@@ -1,4 +1,4 @@
-//! Who is let into a cluster: holders of its key, under its name, one of each node's name.
+//! Tests of cluster admission: a node needs the cluster's key and name, and a unique node name.
 
 use serde_json::{Value, json};
 use tidings_tests::cluster::{cluster_node, new_key};
@@ -15,7 +15,7 @@ async fn wait_for_log(node: &RunningNode, text: &str) {
     .await;
 }
 
-/// That `a` has no peer, forwards nothing, and has said so of whom it refused.
+/// Asserts that node `a` has no peers, has forwarded nothing, and has counted a rejection.
 async fn assert_no_peer_admitted(cluster: &RunningCluster) {
     cluster["a"]
         .emit(json!({"broadcast": true, "event": "secret", "data": 1}))
@@ -27,7 +27,7 @@ async fn assert_no_peer_admitted(cluster: &RunningCluster) {
     assert!(status["totals"]["refused"].as_u64() > Some(0), "{status:#}");
 }
 
-/// Waits until a node blames its key, checks that it has no peers, and returns its status.
+/// Waits until a node logs a key mismatch, asserts that it has no peers, and returns its status.
 async fn expect_key_rejected(node: &RunningNode) -> Value {
     wait_for_log(node, "all nodes need the same cluster.key").await;
     let status = node.run_ok(&["cluster", "status", "--json"], "");
@@ -71,7 +71,7 @@ async fn duplicate_node_name_is_rejected_and_logged() {
         "a node whose name is taken serves clients:\n{}",
         second.log()
     );
-    // The first holder is none the worse for it.
+    // The original node with that name is unaffected.
     cluster.wait_for_sync().await;
     for n in 0..20 {
         cluster["a"].emit_to_room("news:x", "n", n).await;

@@ -1,5 +1,5 @@
-//! Black-box drivers of profile `kit` on three nodes: what a user of Socket.IO's cluster adapters
-//! relies on, with the unmodified JavaScript client.
+//! Runs the `kit` profile's black-box drivers against three nodes. They use the unmodified
+//! JavaScript client to check what users of Socket.IO's cluster adapters rely on.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use tidings_tests::{ConformanceServer, Profile, Script, cases, port};
 
 const NODE_COUNT: usize = 3;
 
-/// Three conformance servers that are one cluster.
+/// Starts a cluster of three conformance servers.
 async fn three_servers(dir: &Path) -> Vec<ConformanceServer> {
     let key = dir.join("cluster.key");
     std::fs::write(&key, new_key()).expect("the test's folder can be written");

@@ -1,5 +1,5 @@
-//! Limits hold for all nodes of a cluster together, and overshoot by no more than what arrives
-//! within one exchange.
+//! Tests that limits apply cluster-wide, and overshoot by no more than what arrives within one
+//! counter sync.
 
 use std::time::{Duration, Instant};
 
@@ -9,27 +9,26 @@ use tidings_tests::{Cluster, RawHttp, RunningCluster, RunningNode, SioClient};
 
 const EVENT_LIMIT_KEY: &str = "limits.events_per_minute_per_user";
 
-/// How long it may take until all nodes know what one has counted: it tells after at most 100 ms,
-/// the cluster passes it on after at most 100 ms, and so does the key's owner; twice that, as the
-/// machine may be busy.
+/// Time until all nodes know one node's count. There are three steps of at most 100 ms each: the
+/// node's report, the cluster's forwarding, and the key owner's update. Doubled for a busy machine.
 const COUNTER_SYNC_DELAY: Duration = Duration::from_millis(600);
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Three nodes with a limit.
+/// Starts three nodes with the setting `key` set to `limit`.
 async fn cluster_with_limit(key: &str, limit: usize) -> RunningCluster {
     let cluster = Cluster::of(NAMES).config(key, limit).start().await;
     cluster.wait_for_counter_owners().await;
     cluster
 }
 
-/// One client of a user at each node.
+/// Connects one client of `user` to each node.
 async fn connect_to_each_node(cluster: &RunningCluster, user: &str) -> Vec<SioClient> {
     let clients = NAMES.map(|name| cluster[name].connect_as(user));
     join_all(clients).await
 }
 
-/// Whether an event is let pass.
+/// Sends an event and returns whether it passed the rate limit.
 async fn is_event_allowed(client: &mut SioClient) -> bool {
     let reply = client.call("subscribe:news", json!({"topic": "all"})).await;
     if reply["ok"] == false {
@@ -78,7 +77,7 @@ async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
     for client in hammered.collect::<Vec<_>>() {
         passed += client.await.expect("a client that counts");
     }
-    // Three nodes that knew nothing of each other would let 300 pass.
+    // Three independent nodes would allow 300.
     let bound = LIMIT + 3 * (COUNTER_SYNC_DELAY.as_millis() / EVENT_INTERVAL.as_millis()) as usize;
     println!("{passed} of {LIMIT} passed, {bound} might");
     assert!(
@@ -122,7 +121,7 @@ mod subscriptions {
 
     const SUBSCRIPTION_LIMIT_KEY: &str = "limits.subscriptions_per_user";
 
-    /// Subscribes to a topic; gives the code of the refusal.
+    /// Subscribes to a topic, and returns the error code if that is rejected.
     async fn try_subscribe(client: &mut SioClient, topic: &str) -> Option<String> {
         let params = json!({"topic": topic});
         let reply = client.call("subscribe:news", params).await;
@@ -152,7 +151,7 @@ mod subscriptions {
         assert!(try_subscribe(third, "E").await.is_some());
     }
 
-    /// They are told again and again, for longer than what is told counts.
+    /// Counts are refreshed periodically, so they outlast the expiry of a single report.
     #[tokio::test]
     async fn counts_do_not_expire_while_subscribed() {
         let cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 2).await;
@@ -163,7 +162,7 @@ mod subscriptions {
         assert!(try_subscribe(&mut clients[1], "C").await.is_some());
     }
 
-    /// What a node had that died is forgotten after half a minute.
+    /// A dead node's counts expire after half a minute.
     #[tokio::test]
     async fn counts_of_dead_node_expire() {
         let mut cluster = cluster_with_limit(SUBSCRIPTION_LIMIT_KEY, 2).await;
@@ -187,7 +186,7 @@ async fn persisted_counts_are_resynced_after_restart() {
         assert!(is_event_allowed(&mut clients[0]).await);
     }
     drop(clients);
-    // All are gone at once, so that nobody remembers for them.
+    // Stop all nodes, so that the counts survive only on disk.
     for name in NAMES {
         assert!(cluster[name].term().await.success());
     }
@@ -197,7 +196,7 @@ async fn persisted_counts_are_resynced_after_restart() {
     cluster.wait_for_sync().await;
     cluster.wait_for_counter_owners().await;
     let mut alice = cluster["b"].connect_as("alice").await;
-    // The first is counted before anything is known of the others.
+    // The first event is counted before the other nodes' counts are known.
     is_event_allowed(&mut alice).await;
     tokio::time::sleep(COUNTER_SYNC_DELAY).await;
     assert!(!is_event_allowed(&mut alice).await);

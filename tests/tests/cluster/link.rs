@@ -1,4 +1,4 @@
-//! Socket.IO servers that are linked to the nodes of a cluster.
+//! Tests of Socket.IO servers linked to the nodes of a cluster.
 
 use tidings_tests::{Cluster, RunningCluster, RunningScript, Script, node::API_KEY};
 
@@ -43,7 +43,8 @@ async fn servers_linked_to_all_nodes_survive_node_crash() {
     let mut one = linked_server("one", &urls, 2).await;
     let mut two = linked_server("two", &urls, 2).await;
     assert_servers_act_as_one(&cluster).await;
-    // Clients of the other node go on, and the node is linked again once it is back.
+    // Clients of the other node are unaffected, and the servers link to the node again once it is
+    // back.
     let url = cluster["b"].public_url();
     let mut client = Script::node("link/counts.mjs").args([&*url, "ann"]).start();
     client.wait_for_line("began").await;

@@ -1,4 +1,5 @@
-//! Several nodes on real sockets with real clients, one module per behaviour.
+//! Cluster integration tests, with real nodes, sockets and clients. Each module covers one
+//! behaviour.
 
 mod admin_ui;
 mod barrier;

@@ -1,4 +1,4 @@
-//! The roster maintains itself: nodes that leave, die, return and are cloned.
+//! Tests of automatic roster maintenance with nodes that leave, die, return and are cloned.
 
 use std::process::Command;
 use std::time::Duration;
@@ -35,7 +35,7 @@ async fn wait_for_roster_size(node: &RunningNode, expected: usize) {
     .await;
 }
 
-/// Emits one event to each room, and asserts that it is kept.
+/// Emits one event to each room, and asserts that it is committed by a quorum.
 async fn emit_committed(node: &RunningNode) {
     for n in 0..ROOM_COUNT {
         let emit = json!({"room": format!("trades:{n}"), "event": "e"});
@@ -58,7 +58,7 @@ async fn a_drained_node_leaves_the_roster_and_returns_under_its_id() {
     emit_committed(&cluster["a"]).await;
     let id = node_id(&cluster["c"]).await;
     assert!(cluster["c"].term().await.success());
-    // It has waited for its removal.
+    // The node exited only after its removal from the roster.
     assert_eq!(cluster["a"].slots().await["quorum"], 2);
     assert_eq!(cluster["a"].slots().await["size"], 2);
     cluster["c"].start_again().await;
@@ -219,7 +219,7 @@ async fn event_lost_in_partition_fails_recovery_on_majority_side() {
     for (session, recovery) in [(&alice, recovery), (&laptop, offline)] {
         assert!(!majority.reconnect(session, &recovery).await.recovered());
     }
-    // Kept events stay in the history, and other rooms are left alone.
+    // Committed events stay in the history, and other rooms are unaffected.
     let history = majority.get("/api/v1/rooms/trades:alice/history").await;
     assert_eq!(history["events"].as_array().map(Vec::len), Some(1));
     majority.emit(trade("bob", 2)).await;
@@ -244,7 +244,7 @@ async fn a_minority_refuses_emits_if_a_quorum_is_required() {
     assert_history(&cluster["b"], 1).await;
 }
 
-/// New nodes that met only each other have founded a cluster of their own.
+/// New nodes that met only each other have founded a separate cluster.
 #[tokio::test]
 async fn separately_founded_clusters_merge_into_older() {
     let cluster = Cluster::of(["a", "b"]);

@@ -1,4 +1,4 @@
-//! MongoDB beside several nodes, as an application shares it.
+//! Tests of a cluster that shares MongoDB with an application.
 
 mod sessions;
 mod streams;

@@ -1,14 +1,14 @@
-//! Nodes on a network of their own whose links are cut, healed and made bad. Needs root.
+//! Tests with network partitions, packet loss and delay between nodes. Needs root.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use tidings_tests::{Cluster, DelayRelay, Network, RunningCluster, SioClient, Traffic, cases};
 
-/// How soon nothing is routed any more to a node that is cut off.
+/// Maximum time until peers stop routing to an isolated node.
 const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
 
-/// How soon the nodes are in step after what kept them apart is gone.
+/// Maximum time until the nodes are in sync after a partition heals.
 const CONVERGENCE_LIMIT: Duration = Duration::from_secs(5);
 
 async fn three_nodes(network: &Network) -> RunningCluster {
@@ -18,7 +18,7 @@ async fn three_nodes(network: &Network) -> RunningCluster {
         .await
 }
 
-/// An emit at each node reaches clients at all nodes.
+/// Asserts that an emit on each node reaches the clients on all nodes.
 async fn assert_emits_reach_all_nodes(cluster: &RunningCluster, clients: &mut [SioClient]) {
     for name in cluster.names() {
         cluster[name].emit_to_room("news:x", "all", name).await;
@@ -65,7 +65,7 @@ async fn assert_resyncs_after_isolation(time: Duration) {
     let noticed = started_at.elapsed();
     assert!(noticed < FAILURE_DETECTION_LIMIT, "{noticed:?}");
     assert!(network.dropped_packets() > 0);
-    // Both sides go on for themselves, and change.
+    // Both sides keep serving, and their subscriptions diverge.
     let mut there = cluster["c"].news_subscriber("there", "island").await;
     let mut here = cluster["a"].news_subscriber("here", "mainland").await;
     cluster["c"].emit_to_room("news:island", "e", 1).await;

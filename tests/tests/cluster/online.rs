@@ -1,4 +1,4 @@
-//! Whether a user is still there, as a hook is told, when the connections are on several nodes.
+//! Tests that the disconnect hook reports whether the user still has connections on other nodes.
 
 use serde_json::Value;
 use tidings_tests::{Cluster, HookServer};

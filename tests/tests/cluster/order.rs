@@ -1,5 +1,5 @@
-//! What one emitter says after an event of a recoverable room comes after that at all nodes, though
-//! the one comes from the emitter's node and the other from the room's owner.
+//! Tests that a live event does not overtake the same emitter's earlier recoverable event on any
+//! node, although one is sent by the emitter's node and the other by the room's owner.
 
 use std::time::{Duration, Instant};
 
@@ -16,18 +16,19 @@ params.topic = {}
 rooms = ['chat']
 ";
 
-/// Some of them at each owner.
+/// Enough topics that every node owns some.
 const TOPICS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
-/// In one request: an event of a recoverable room, then one of a live room, and so on.
+/// Number of events per request, alternating between recoverable and live rooms.
 const EVENTS_PER_BATCH: usize = 40;
 
 const ROUNDS: usize = 10;
 
-/// How long a live event waits at a peer, which a busy machine may need now and then.
+/// Maximum time that a peer holds a live event back. A busy machine occasionally exceeds it.
 const ORDERING_WAIT: Duration = Duration::from_millis(50);
 
-/// Says whether all came in order. None may overtake before it has waited.
+/// Receives one round and returns whether it was in order. Asserts that no event overtook another
+/// before `ORDERING_WAIT` had passed.
 async fn receive_round(client: &mut SioClient, round: usize, sent_at: Instant) -> bool {
     let (mut received, mut is_in_order) = (Vec::new(), true);
     for _ in 0..EVENTS_PER_BATCH {

@@ -1,4 +1,4 @@
-//! Who is in a room, when the users are on several nodes, and one of these dies.
+//! Tests of room presence with users on several nodes, one of which dies.
 
 use std::time::{Duration, Instant};
 
@@ -50,7 +50,7 @@ async fn join_and_leave_fire_once_across_node_crash() {
         let elapsed = started_at.elapsed();
         assert!(elapsed < Duration::from_secs(10), "{elapsed:?}");
     }
-    // Ann has another connection.
+    // No leave for ann, who has another connection.
     clients[2].assert_silent_for(Duration::from_secs(2)).await;
     cluster["b"].start_again().await;
     let node = &cluster["b"];

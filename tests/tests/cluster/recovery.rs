@@ -1,5 +1,5 @@
-//! Recoverable rooms across nodes: what a client missed comes at whichever node it comes back to,
-//! once and in order, whoever died meanwhile; or the client is told that it cannot be proved.
+//! Tests of recovery across nodes. A client gets its missed events once and in order on whichever
+//! node it reconnects to, even after node failures, or is told that recovery failed.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn three_nodes() -> RunningCluster {
     start_with_trades(Cluster::of(["a", "b", "c"])).await
 }
 
-/// A cluster with trades, whose slots have owners.
+/// Starts the cluster with a recoverable `trades` channel, and waits until its slots have owners.
 async fn start_with_trades(cluster: Cluster) -> RunningCluster {
     let cluster = cluster.config("channels.trades.rooms", json!(["trades:{user}"]));
     let cluster = cluster.config("channels.trades.class", "recoverable");
@@ -24,7 +24,7 @@ async fn start_with_trades(cluster: Cluster) -> RunningCluster {
     cluster
 }
 
-/// A client of a user whose trades it is subscribed to.
+/// Connects a client as `user` and subscribes it to the user's trades.
 async fn subscribe_to_trades(node: &RunningNode, user: &str) -> SioClient {
     let mut client = node.connect_as(user).await;
     client.subscribe("trades", Value::Null).await;
@@ -32,7 +32,7 @@ async fn subscribe_to_trades(node: &RunningNode, user: &str) -> SioClient {
     client
 }
 
-/// Emits a trade as a backend does: again with its id until it is answered.
+/// Emits a trade as a backend would: retries with the same idempotency key until it is accepted.
 async fn emit_trade(node: &RunningNode, user: &str, n: usize) -> Value {
     let emit = json!({
         "room": format!("trades:{user}"),
@@ -58,7 +58,7 @@ async fn expect_trades(client: &mut SioClient, trades: std::ops::Range<usize>) {
     }
 }
 
-/// The client, back at a node with what it had when it was cut.
+/// Reconnects a client to `node` with the pid and offset of its previous connection.
 async fn reconnect(
     node: &RunningNode,
     user: &str,
@@ -216,8 +216,8 @@ async fn a_rolling_restart_loses_nothing() {
     }
 }
 
-/// While a peer is stopped, a CONNECT waits for it to know of the client's rooms, and the record may
-/// be written again meanwhile, as its slot has another owner.
+/// While a peer is frozen, a CONNECT waits at the interest barrier. Meanwhile its recovery record
+/// may be written again because the slot's owner changed.
 #[tokio::test]
 async fn connect_gets_one_reply_while_peer_is_frozen() {
     let cluster = three_nodes().await;
@@ -236,7 +236,7 @@ async fn connect_gets_one_reply_while_peer_is_frozen() {
     assert_eq!(duplicated, 0, "were answered more than once");
 }
 
-/// How often CONNECT is answered.
+/// Sends a CONNECT and counts the replies within five seconds.
 async fn connect_reply_count(connector: Connector, n: usize) -> usize {
     let mut ws = connector.open_engine().await.expect("an engine connection");
     ws.send(format!("40{{\"userId\":\"user{n}\"}}")).await;
@@ -272,8 +272,9 @@ async fn recovery_fails_after_history_is_lost() {
     client.assert_silent_for(SILENCE_PERIOD).await;
 }
 
-/// What a node says by itself is kept only if it is on the side that goes on. Who heard it from the
-/// other side has to forget it, or might later prove with it what never happened.
+/// Events accepted during a partition are committed only on the majority side. A client that
+/// received them on the minority side must discard its offset, or it could later claim to have
+/// recovered from a history that no longer exists.
 #[tokio::test]
 async fn minority_offsets_are_void_after_partition_heals() {
     let network = Network::of(3);
@@ -282,28 +283,28 @@ async fn minority_offsets_are_void_after_partition_heals() {
     for (observer, peer) in [("c", "a"), ("c", "b"), ("a", "c"), ("b", "c")] {
         cluster.wait_for_peer_liveness(observer, peer, false).await;
     }
-    // The larger side goes on by itself.
+    // The majority takes over all slots.
     cluster.wait_for_slot_owners(&["a", "b"]).await;
     let mut client = subscribe_to_trades(&cluster["c"], "alice").await;
     assert_eq!(emit_trade(&cluster["c"], "alice", 0).await["kept"], false);
     expect_trades(&mut client, 0..1).await;
     network.heal();
-    // Clients take an event's name for an offset, if it has no arguments. It is told when its record
-    // is refused, or when its room is cut off before that.
+    // Clients take the name of an event without arguments as their offset. The node sends this
+    // event when the client's record is rejected, or earlier if its room is reset.
     let void = format!("void {}", client.pid().expect("it has a record"));
     client.expect(&void).await;
     assert_eq!(client.offset(), Some(&*void));
     let recovery = client.recovery();
     client.wait_for_end().await;
     cluster.wait_for_sync().await;
-    // The gap for the lost event disconnects whoever is in the room by then.
+    // Wait for the gap marker of the lost event, which disconnects every client in the room.
     eventually("the loss is reported", async || {
         cluster["c"].slots().await["figures"]["unconfirmedRooms"] == 0.0
     })
     .await;
     let mut client = reconnect(&cluster["a"], "alice", &recovery).await;
     assert!(!client.recovered());
-    // It is an ordinary client again.
+    // Recovery works normally from here on.
     client.subscribe("trades", Value::Null).await;
     emit_trade(&cluster["b"], "alice", 1).await;
     expect_trades(&mut client, 1..2).await;

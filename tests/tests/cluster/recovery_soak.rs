@@ -1,8 +1,9 @@
-//! Many unmodified JavaScript clients that are cut off and come back to any node, while nodes are
-//! killed, stopped, restarted and parted: each gets each trade once and in order, or is told that
-//! it may have missed some. `tests/clients/nothing-lost.mjs` counts.
+//! Recovery soak tests. Many unmodified JavaScript clients lose their connections and reconnect to
+//! any node, while nodes are killed, frozen, restarted and partitioned. Each client must receive
+//! every trade once and in order, or be told that recovery failed. `tests/clients/nothing-lost.mjs`
+//! does the counting.
 //!
-//! Each story has a short form for every run and a long one for `tests/run --long`.
+//! Each scenario has a short workload for every run, and a long one for `tests/run --long`.
 
 use std::time::{Duration, Instant};
 
@@ -11,22 +12,22 @@ use tidings_tests::node::API_KEY;
 use tidings_tests::{Cluster, Network, RunningCluster, RunningScript, Script, cases};
 use tokio::time::sleep;
 
-/// The clients of one story, and what happens to them.
+/// Client load and fault timing of a scenario.
 struct Workload {
     clients: u32,
-    /// Trades a second, over all users.
+    /// Trades per second, over all users.
     rate: u32,
-    /// Seconds between cuts of one client, on average; 0 for none.
+    /// Average time between forced disconnects of one client; 0 disables them.
     disconnect_interval_secs: u32,
-    /// Seconds before each try to come back.
+    /// Delay before each reconnection attempt.
     offline_secs: f32,
-    /// How long the story lasts.
+    /// Total duration of the scenario.
     duration: Duration,
-    /// From one fault to the next, or how long one lasts.
+    /// Time between faults, or the duration of a single fault.
     fault_interval: Duration,
 }
 
-/// For every run: a few clients, seldom left in peace.
+/// Workload for every run: a few clients with frequent disconnects.
 const SHORT_WORKLOAD: Workload = Workload {
     clients: 36,
     rate: 40,
@@ -36,7 +37,7 @@ const SHORT_WORKLOAD: Workload = Workload {
     fault_interval: Duration::from_secs(8),
 };
 
-/// As the promise was put; `TIDINGS_SOAK_SECONDS` sets another length.
+/// Returns the full-size workload. `TIDINGS_SOAK_SECONDS` overrides its duration.
 fn long_workload() -> Workload {
     let duration_secs =
         std::env::var("TIDINGS_SOAK_SECONDS").map(|it| it.parse().expect("seconds"));
@@ -50,11 +51,11 @@ fn long_workload() -> Workload {
     }
 }
 
-/// Nobody may be told `false` where there is but one failure at a time.
+/// Requires every recovery to succeed, which must hold with only one failure at a time.
 const STRICT_ARGS: &[&str] = &["--strict"];
 
 impl Workload {
-    /// Lets the clients connect; returns when trades flow.
+    /// Starts the clients and waits until trades flow.
     async fn start_clients(&self, cluster: &RunningCluster, more: &[&str]) -> RunningScript {
         let mut script = Script::node("nothing-lost.mjs")
             .env("TIDINGS_API_KEY", API_KEY)
@@ -78,7 +79,8 @@ impl Workload {
     }
 }
 
-/// Lets the clients settle; returns the table, of which what must be so is so.
+/// Stops the clients, asserts that no event was duplicated, reordered or silently lost, and returns
+/// their statistics.
 async fn finish_clients(mut script: RunningScript, label: &str) -> Value {
     script.send_line("end").await;
     let stats = script.wait_for_line("FIGURES").await;
@@ -92,7 +94,8 @@ async fn finish_clients(mut script: RunningScript, label: &str) -> Value {
     stats
 }
 
-/// Nobody was told `false`, and nothing at all was missed, of which nearly all was promised.
+/// Asserts that every recovery succeeded, no event was missed, and over 90 % of events were
+/// committed.
 fn assert_all_delivered(stats: &Value) {
     let count = |key: &str| stats[key].as_u64().expect("a number");
     assert!(count("unkept") * 10 < count("emitted"), "{stats}");
@@ -144,7 +147,7 @@ mod node_crashes {
         single_node_crash_loses_no_events: run_scenario(start_with_trades(Cluster::of(["a"])).await, SHORT_WORKLOAD),
     }
 
-    /// One after the other, each when what the one before held has its copies again.
+    /// Kills the nodes in turn, each after the previous one's slots are fully replicated again.
     async fn run_scenario(mut cluster: RunningCluster, workload: Workload) {
         let mut script = workload.start_clients(&cluster, STRICT_ARGS).await;
         let faults = async {
@@ -212,7 +215,7 @@ mod partition {
         .await;
     }
 
-    /// Both sides go on, and clients hop between them.
+    /// Both sides keep serving, and clients move between them.
     async fn run_scenario(workload: Workload) {
         let network = Network::of(3);
         let cluster = start_with_trades(Cluster::of(["a", "b", "c"]).in_network(&network)).await;

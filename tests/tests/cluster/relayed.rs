@@ -1,4 +1,4 @@
-//! Two nodes that cannot reach each other go on through a third. Needs root.
+//! Tests that two nodes without a direct path communicate through a third. Needs root.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use tidings_tests::{
     assert_within, cases, eventually,
 };
 
-/// Time within which service is back after a link has failed.
+/// Maximum time until service is restored after a link fails.
 const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
 
-/// Time within which a node that nobody reaches counts as dead.
+/// Maximum time until an unreachable node is considered dead.
 const FAILURE_DETECTION_LIMIT: Duration = Duration::from_secs(3);
 
 /// Number of recoverable rooms in use: enough that every node owns some.
@@ -50,7 +50,7 @@ async fn wait_for_path(cluster: &RunningCluster, relays: &[&str]) {
     }
 }
 
-/// Emits event `id` to each recoverable room at `a` and at `b`, retrying until all are kept.
+/// Emits event `id` to each recoverable room at `a` and at `b`, retrying until all are committed.
 async fn emit_recoverable(cluster: &RunningCluster, id: &str) {
     let emit = async |node: &str, room: usize| {
         let (room, id) = (format!("trades:u{room}"), format!("{id} {node} {room}"));
@@ -150,7 +150,7 @@ async fn a_node_joins_although_one_of_its_links_has_never_worked() {
     emit_recoverable(&cluster, "joined").await;
     assert_service(&cluster["a"], &cluster["b"], "at-b").await;
 
-    // A relay does not keep a node alive that nobody reaches.
+    // Relaying must not keep a fully isolated node alive.
     network.isolate(2);
     let noticed = cluster.wait_for_peer_liveness("a", "b", false).await;
     assert!(noticed < FAILURE_DETECTION_LIMIT, "{noticed:?}");
@@ -158,7 +158,8 @@ async fn a_node_joins_although_one_of_its_links_has_never_worked() {
         cluster["a"].peer_status("b").await["relayedVia"],
         Value::Null
     );
-    // A node that drains must not take the isolated one for its successor.
+    // Wait until the isolated node is considered dead, so that no draining node picks it as its
+    // successor.
     for (observer, peer) in [("c", "b"), ("b", "a"), ("b", "c")] {
         cluster.wait_for_peer_liveness(observer, peer, false).await;
     }

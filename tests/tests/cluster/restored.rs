@@ -1,5 +1,5 @@
-//! A node that lost its disk and comes back from a backup: to the others it is a new one, which is
-//! given copies and counted, and whose sessions are those of the others.
+//! Tests a node that lost its disk and is restored from a backup. It rejoins under a new id,
+//! receives replicas, and takes its sessions from the other nodes.
 
 use std::fs;
 
@@ -30,7 +30,7 @@ async fn restored_node_rejoins_with_new_id() {
     cluster["c"].run_ok(&["backup", file], "");
     let former_id = cluster["c"].slots().await["node"].clone();
 
-    // What the backup does not know of.
+    // Changes made after the backup.
     cluster["a"].end_session(&revoked).await;
     cluster["a"].emit(trade(2)).await;
     client.expect("trade:executed").await;
@@ -44,13 +44,13 @@ async fn restored_node_rejoins_with_new_id() {
         (&json!(false), &former_id)
     );
     cluster.wait_for_slot_owners(&["a", "b"]).await;
-    // With two of three, both sides of what is kept are there.
+    // Two of three nodes are enough to commit.
     assert_eq!(cluster["a"].emit(trade(3)).await["kept"], true);
     cluster["c"].start_again().await;
     cluster.wait_for_slot_owners(&names).await;
     assert_ne!(cluster["c"].slots().await["node"], former_id);
 
-    // It knows what the others do: the history, sessions that live, and those that do not.
+    // The restored node has the cluster's history, valid sessions and revocations.
     let mut reconnected = cluster["c"].reconnect(&valid, &recovery).await;
     assert!(reconnected.recovered(), "the others have it all");
     assert_eq!(reconnected.expect("trade:executed").await.args[0], json!(3));
@@ -61,7 +61,7 @@ async fn restored_node_rejoins_with_new_id() {
         .await;
     assert_eq!(refused["data"]["code"], "invalid_session", "{refused}");
 
-    // It replaces its former self in the roster.
+    // The new id replaces the old one in the roster.
     for name in names {
         eventually("three nodes are counted", async || {
             let counted = cluster[name].slots().await["counted"].clone();

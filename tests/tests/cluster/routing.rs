@@ -1,5 +1,5 @@
-//! Several nodes that behave as one: joining, emits from any node to anybody, acknowledgements,
-//! and that a node without listeners gets no traffic.
+//! Tests of routing between nodes: joining, emits from any node to any target, acknowledgements,
+//! and no forwarding to nodes without subscribers.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tidings_tests::{Cluster, RunningCluster, RunningNode, SILENCE_PERIOD, SioClient};
 
-/// A recoverable room for each item.
+/// A channel with one recoverable room per item.
 pub(crate) const ALERTS_CHANNEL_CONFIG: &str = "
 [channels.alerts]
 rooms = ['alert:{item}']
@@ -19,7 +19,7 @@ async fn three_nodes() -> RunningCluster {
     Cluster::of(["a", "b", "c"]).start().await
 }
 
-/// A client on each node: alice on a, bob on b, carol on c.
+/// Connects one client per node: alice on a, bob on b, carol on c.
 async fn clients(cluster: &RunningCluster) -> [SioClient; 3] {
     [
         cluster["a"].connect_as("alice").await,
@@ -61,7 +61,7 @@ mod nodes {
         let mut cluster = Cluster::of(["a", "b"]).start().await;
         let mut alice = cluster["a"].news_subscriber("alice", "x").await;
         let new_node = cluster.new_member("c").start().await;
-        // Ready means that it knows where the listeners are, and they of its own.
+        // A ready node has exchanged room interest with its peers.
         let mut carol = new_node.news_subscriber("carol", "x").await;
         new_node.emit_to_room("news:x", "from-c", 1).await;
         alice.expect("from-c").await;
@@ -192,7 +192,8 @@ mod emits {
         }
     }
 
-    /// A node that has stood still finds both at once, and a live event has the shorter way through it.
+    /// A node that was frozen receives both events at once, and the live one takes the shorter path
+    /// through it.
     #[tokio::test]
     async fn live_emit_does_not_overtake_committed_one() {
         let cluster = Cluster::of(["a", "b", "c"])
@@ -200,7 +201,7 @@ mod emits {
             .start()
             .await;
         let mut carol = cluster["c"].connect_as("carol").await;
-        // A third of them are kept without that node.
+        // A third of these rooms commit without the frozen node.
         let items: Vec<String> = (0..16).map(|item| item.to_string()).collect();
         for item in &items {
             carol.subscribe("alerts", json!({"item": item})).await;
@@ -212,7 +213,8 @@ mod emits {
             let live = json!({"user": "carol", "event": "live", "data": item});
             cluster["a"].emit(live).await;
         };
-        // An event waits for another for 50 ms, which a busy machine may need now and then.
+        // Retry, since a live event waits only 50 ms for its predecessor and a busy machine may
+        // exceed that.
         for _ in 0..4 {
             cluster["c"].freeze();
             tokio::join!(join_all(items.iter().map(both)), async {
@@ -310,7 +312,7 @@ mod acknowledgements {
 mod interest {
     use super::*;
 
-    /// Bytes of forwards from one node to another.
+    /// Returns the number of bytes that `from` has forwarded to the node `to`.
     async fn forwarded_bytes(from: &RunningNode, to: &str) -> u64 {
         from.peer_status(to).await["forwardedBytes"]
             .as_u64()

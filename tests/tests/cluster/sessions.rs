@@ -1,4 +1,4 @@
-//! Sessions are the cluster's: made on one node, honoured on all; ended on one, ended on all.
+//! Tests that sessions are cluster-wide: creating or revoking one on any node takes effect on all.
 
 use std::time::{Duration, Instant};
 
@@ -10,37 +10,37 @@ use tidings_tests::{Cluster, RawHttp, RunningCluster, RunningNode, SioClient, ev
 
 const PASSWORD: &str = "correct horse battery";
 
-/// What is promised for the end of a session.
+/// Guaranteed maximum time from a revocation until its sockets are closed.
 const REVOCATION_LIMIT: Duration = Duration::from_secs(2);
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Three nodes that ask for a session.
+/// Starts three nodes that require sessions.
 async fn cluster() -> RunningCluster {
     let cluster = Cluster::of(NAMES).config("auth.mode", "session");
     cluster.start().await
 }
 
-/// Two of them; the third comes later.
+/// Starts two nodes that require sessions; see `start_third_node`.
 async fn two_nodes() -> RunningCluster {
     let cluster = Cluster::of(["a", "b"]).config("auth.mode", "session");
     cluster.start().await
 }
 
-/// The third comes.
+/// Adds node `c` and waits until the cluster is in sync.
 async fn start_third_node(cluster: &mut RunningCluster) {
     let third = cluster.new_member("c").config("auth.mode", "session");
     cluster.add("c", third.start().await);
     cluster.wait_for_sync().await;
 }
 
-/// One client of a session at each node.
+/// Connects one client with `session` to each node.
 async fn connect_to_each_node(cluster: &RunningCluster, session: &SessionCreds) -> Vec<SioClient> {
     let clients = NAMES.map(|name| cluster[name].connect(session));
     join_all(clients).await
 }
 
-/// All of them are put out in time.
+/// Asserts that all clients get a DISCONNECT within `REVOCATION_LIMIT` of `started_at`.
 async fn assert_all_disconnected(clients: Vec<SioClient>, started_at: Instant) {
     for mut client in clients {
         assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
@@ -52,7 +52,7 @@ async fn assert_all_disconnected(clients: Vec<SioClient>, started_at: Instant) {
     );
 }
 
-/// No node takes the session any more.
+/// Asserts that every node rejects the session.
 async fn assert_rejected_on_all_nodes(cluster: &RunningCluster, session: &SessionCreds) {
     for node in NAMES.map(|name| &cluster[name]) {
         assert_eq!(connect_error_code(node, session).await, "invalid_session");
@@ -82,7 +82,7 @@ async fn post(node: &RunningNode, path: &str, body: Value) -> Value {
     response.json()
 }
 
-/// A user of a node's logs in there.
+/// Creates a user on `node` and logs in there.
 async fn log_in(node: &RunningNode, user: &str) -> SessionCreds {
     node.run_ok(&["user", "add", user, "--password-stdin"], PASSWORD);
     let created = node.log_in(user, PASSWORD).await.json();
@@ -92,7 +92,7 @@ async fn log_in(node: &RunningNode, user: &str) -> SessionCreds {
     }
 }
 
-/// A session made by the command line.
+/// Creates a session with `tidings session create`.
 fn create_session_via_cli(node: &RunningNode, user: &str) -> SessionCreds {
     let out = node.run_ok(&["session", "create", user, "--json"], "");
     let created: Value = serde_json::from_str(&out).expect("it is JSON");
@@ -116,7 +116,7 @@ async fn session_created_on_any_node_is_valid_on_all() {
     let auth = json!({"sessionID": alice.session_id, "userId": "mallory"});
     let error = cluster["c"].client().auth(auth).connect_error().await;
     assert_eq!(error["data"]["code"], "user_mismatch");
-    // The others have it before anybody comes, whatever becomes of the one that made it.
+    // Sessions are replicated eagerly, so they survive the node that created them.
     let carol = cluster["b"].session("carol").await;
     let dave = create_session_via_cli(&cluster["b"], "dave");
     cluster["b"].kill9();
@@ -133,7 +133,7 @@ async fn late_joining_node_persists_existing_sessions() {
     let alice = cluster["a"].session("alice").await;
     start_third_node(&mut cluster).await;
     cluster["c"].connect(&alice).await;
-    // It has it from then on.
+    // The new node has persisted the session.
     cluster["a"].kill9();
     cluster["b"].kill9();
     cluster["c"].connect(&alice).await;
@@ -157,9 +157,9 @@ async fn concurrent_lookups_of_unknown_session_are_coalesced() {
         assert_eq!(code, "invalid_session");
     }
     let lookups = node.log().matches("asking the peers for a session").count();
-    // A few, if the hundred took longer than a miss is remembered.
+    // More than one if the attempts outlast the negative cache.
     assert!((1..=5).contains(&lookups), "{lookups} questions");
-    // One that is made meanwhile counts at once.
+    // A session created meanwhile is valid immediately.
     let body = json!({"userId": "alice", "sessionID": "nobodys"});
     cluster["b"].session_with(body).await;
     node.connect(&unknown).await;
@@ -178,7 +178,7 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
     let started_at = Instant::now();
     assert_eq!(session_status(node, &unknown).await, 503);
     assert!(started_at.elapsed() < Duration::from_millis(1_900));
-    // No CONNECT_ERROR, which a client takes for final: the transport closes.
+    // The transport closes. Clients would treat a CONNECT_ERROR as final.
     match node.client().auth(unknown.auth()).connect().await {
         Err(ConnectFailure::Closed(_)) => {}
         Err(other) => panic!("a close was due, came {other:?}"),
@@ -188,7 +188,7 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
     assert_eq!(session_status(node, &known).await, 200);
     assert!(started_at.elapsed() < Duration::from_millis(500));
     node.connect(&known).await;
-    // Once it is known to be gone it is not waited for.
+    // Once the peer is considered dead, it is no longer waited for.
     eventually("the silent node is taken for gone", async || {
         session_status(node, &unknown).await == 404
     })
@@ -219,7 +219,7 @@ mod revocation {
         let one = cluster["a"].session("alice").await;
         let two = cluster["b"].session("alice").await;
         let bob = cluster["b"].session("bob").await;
-        // This node has made none of them.
+        // Revoke on a node that created none of the sessions.
         start_third_node(&mut cluster).await;
         let mut bob_client = cluster["b"].connect(&bob).await;
         let clients = vec![
@@ -236,7 +236,7 @@ mod revocation {
         bob_client
             .assert_silent_for(Duration::from_millis(100))
             .await;
-        // A session of the user that is made afterwards counts everywhere.
+        // A session created afterwards is valid on all nodes.
         let new = cluster["b"].session("alice").await;
         connect_to_each_node(&cluster, &new).await;
     }
@@ -279,14 +279,14 @@ mod revocation {
             connect_error_code(&cluster["c"], &alice).await,
             "expired_session"
         );
-        // No other user gets a session that a node elsewhere made.
+        // A session id created on another node cannot be given to a different user.
         let bob = cluster["a"].session("bob").await;
         let body = json!({"userId": "mallory", "sessionID": bob.session_id});
         let (status, _) = cluster["c"].api("POST", "/api/v1/sessions", body).await;
         assert_eq!(status, 409);
     }
 
-    /// The node comes back with a socket and a copy of a session that has ended meanwhile.
+    /// The node resumes with sockets and copies of sessions that were revoked meanwhile.
     #[tokio::test]
     async fn revocation_reaches_node_that_was_unreachable() {
         let cluster = cluster().await;
@@ -315,14 +315,15 @@ mod revocation {
         connect_to_each_node(&cluster, &shorter).await;
     }
 
-    /// Neither the nodes that heard of it nor the one that did not keep it in memory only.
+    /// The revocation must be persisted: every node restarts before it reaches the one that was
+    /// down.
     #[tokio::test]
     async fn revocation_reaches_offline_node_after_peers_restart() {
         let mut cluster = cluster().await;
         let alice = cluster["a"].session("alice").await;
         let bob = cluster["a"].session("bob").await;
         cluster["c"].connect(&alice).await;
-        // Its copy is on disk by then.
+        // Give the node time to persist its copy.
         tokio::time::sleep(Duration::from_secs(1)).await;
         cluster["c"].kill9();
         cluster.wait_for_peer_liveness("a", "c", false).await;
@@ -335,7 +336,8 @@ mod revocation {
         connect_to_each_node(&cluster, &bob).await;
     }
 
-    /// Without the daemon, on its store; the others hear of it when it starts.
+    /// The command writes directly to the stopped node's store; the peers learn of it when the node
+    /// starts.
     #[tokio::test]
     async fn offline_cli_revocation_propagates_on_start() {
         let mut cluster = cluster().await;

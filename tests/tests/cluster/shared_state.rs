@@ -1,5 +1,5 @@
-//! Sessions, users, admins, API keys and cookie secrets are replicated: they outlive every node, changes hold on
-//! all nodes, and what was deleted stays deleted.
+//! Tests of the replication of sessions, users, admins, API keys and cookie secrets: they outlive
+//! any node, changes apply on all nodes, and deleted rows stay deleted.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use tidings_tests::{
 const PASSWORD: &str = "correct horse battery";
 const OTHER_PASSWORD: &str = "another long password";
 
-/// How soon a change holds on all nodes.
+/// Guaranteed maximum time until a change applies on all nodes.
 const PROPAGATION_LIMIT: Duration = Duration::from_secs(2);
 
 async fn start<const N: usize>(names: [&'static str; N]) -> RunningCluster {
@@ -28,7 +28,7 @@ fn set_password(node: &RunningNode, [list, verb, name]: [&str; 3], password: &st
     assert!(!out.contains("Not on all nodes"), "{out}");
 }
 
-/// Makes an API key; returns its id and its token.
+/// Creates an API key, and returns its id and token.
 fn create_key(node: &RunningNode) -> (String, String) {
     let out = node.run_ok(&["key", "create", "shop", "--scope", "read", "--json"], "");
     let created: Value = serde_json::from_str(&out).expect("it is JSON");
@@ -61,7 +61,8 @@ async fn connects_with(node: &RunningNode, cookie: &str) -> bool {
     client.connect().await.is_ok()
 }
 
-/// Returns the names or ids that `tidings user|admin|key|session list` shows. They are those in the node's store.
+/// Returns `field` of each row that `tidings user|admin|key|session list` prints from the node's
+/// own store.
 fn list_via_cli(node: &RunningNode, resource: &str, field: &str) -> Vec<String> {
     let out = node.run_ok(&[resource, "list", "--json"], "");
     let all: Value = serde_json::from_str(&out).expect("it is JSON");
@@ -91,7 +92,7 @@ async fn shared_state_outlives_originating_nodes() {
 
     let new = cluster.new_member("c").config("auth.mode", "session");
     cluster.add("c", new.start().await);
-    // Ready means that it needs them no more.
+    // A ready node no longer depends on the others.
     cluster["a"].kill9();
     cluster["b"].kill9();
     let node = &cluster["c"];
@@ -150,7 +151,7 @@ async fn deleted_rows_do_not_return_with_an_old_disk_or_a_backup() {
     cluster["a"].run_ok(&["admin", "remove", "root"], "");
     cluster["a"].run_ok(&["key", "revoke", &id], "");
     cluster["a"].end_session(&ended).await;
-    // On the store of the stopped node.
+    // Written directly to the stopped node's store.
     set_password(&cluster["b"], ["user", "add", "offline"], PASSWORD);
 
     for is_restored in [false, true] {
@@ -279,7 +280,8 @@ async fn a_draining_node_waits_until_a_peer_has_its_rows() {
     assert_eq!(stored, [session.session_id]);
 }
 
-/// More than are pulled window by window, with expiries over many groups of windows.
+/// Uses more sessions than are pulled one window at a time, with expiries spread over many window
+/// groups.
 #[tokio::test]
 async fn new_node_is_ready_only_after_full_session_sync() {
     const COUNT: u64 = 21_000;

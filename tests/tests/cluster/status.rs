@@ -1,10 +1,10 @@
-//! What operators see of the nodes: each is one, however often it was started.
+//! Tests that operators see each node once, however often it has restarted.
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
 use tidings_tests::{Cluster, RawHttp, RunningNode, eventually};
 
-/// What a node shows of its peer: in the API, as one line of the command, and in the metrics.
+/// Returns a node's entries for `peer` in the API, in `tidings cluster status`, and in the metrics.
 async fn peer_listings(
     observer: &RunningNode,
     peer: &str,
@@ -42,7 +42,7 @@ async fn restarted_node_is_listed_once() {
             "{peers:#?}"
         );
         let cells: Vec<&str> = rows[0].split_whitespace().collect();
-        // The link may have two words.
+        // The link column may contain two words.
         let [_, _, _, state, clients, .., rooms, in_step, _] = cells[..] else {
             panic!("{rows:?}");
         };
@@ -64,7 +64,7 @@ async fn restarted_node_is_listed_once() {
     }
     assert_eq!(states, ["dead", "left", "dead"]);
 
-    // It does not come back: nobody has to look at it any longer.
+    // A node that will not return can be removed from the listings.
     let slots = cluster["a"].slots().await;
     let counted = slots["counted"].as_array().cloned().unwrap_or_default();
     let b = counted.iter().find(|node| node["name"] == "b");

@@ -1,5 +1,5 @@
-//! What a cluster promises while nothing is wrong, or only elsewhere: nothing lost, nothing twice,
-//! nobody slower, no client left behind.
+//! Tests of steady-state guarantees: exactly-once delivery, no slowdown from a frozen peer, and no
+//! client lost in a rolling restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ mod events {
 
     #[tokio::test]
     async fn events_arrive_once_and_in_order() {
-        // How many a busy machine sends in that time does not matter.
+        // Accept a low rate, since the machine may be busy.
         assert_exactly_once_delivery(500, Duration::from_secs(10), 0.1).await;
     }
 
@@ -96,7 +96,7 @@ mod frozen_peer {
         assert!(ratios[RUNS / 2] <= 1.25, "{ratios:?}");
     }
 
-    /// Of what clients of node a get within one run, in microseconds.
+    /// Runs one round of emits, and returns the p99 latency of node `a`'s clients in microseconds.
     async fn p99(
         cluster: &RunningCluster,
         latencies: &Mutex<Vec<u64>>,
@@ -150,7 +150,8 @@ async fn all_clients_reconnect_during_rolling_restart() {
         let _ = stop.send(true);
         assert!(ticks.await.expect("no emit is refused") > 10);
     }
-    // A client may have connected a moment ago and not be subscribed yet: until all have got it.
+    // A client may have just reconnected and not be subscribed yet, so repeat until all have
+    // received the event.
     let ends = async {
         loop {
             for name in ["a", "b", "c"] {
@@ -182,7 +183,7 @@ async fn wait_for_connection_count(cluster: &RunningCluster, clients: u64) {
     .await;
 }
 
-/// Emits until it is told to stop; returns how often.
+/// Emits until `stopped` is set, and returns the number of emits.
 async fn emit_ticks(private: String, stopped: watch::Receiver<bool>) -> u32 {
     let mut http = RawHttp::connect(&private).await;
     let mut count = 0;

@@ -1,4 +1,4 @@
-//! Accounts that are added, re-keyed, disconnected and removed while the executor runs.
+//! Tests for adding, re-keying, disconnecting and removing accounts while the trader runs.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use tidings_tests::{
 
 use crate::trader_orders::{expect_fills, expect_notice, setup_with_cash, wait_for_state};
 
-/// A node, an exchange, and an executor without any account.
+/// Starts a node, a mock exchange and a trader that has no accounts.
 async fn start_without_accounts() -> (RunningNode, Exchange, Trader) {
     let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&["--rate", "0"]));
     exchange.set_price(100).await;
@@ -18,7 +18,7 @@ async fn start_without_accounts() -> (RunningNode, Exchange, Trader) {
     (node, exchange, trader)
 }
 
-/// The request that adds ann's account at the exchange under a name.
+/// Builds the request body that adds ann's exchange account as `name`.
 fn account(exchange: &Exchange, name: &str, overrides: Value) -> Value {
     let mut account = json!({
         "name": name, "user": "ann", "broker": "alpaca", "url": exchange.url(), "key": "ann",
@@ -30,7 +30,7 @@ fn account(exchange: &Exchange, name: &str, overrides: Value) -> Value {
     account
 }
 
-/// Sends a request such as `POST halt`, and expects a status.
+/// Sends a request given as method and path (`POST halt`), asserts the status and returns the body.
 async fn request(trader: &Trader, line: &str, body: Value, status: u16) -> Value {
     let (method, path) = line.split_once(' ').expect("a method and a path");
     let response = trader
@@ -41,7 +41,7 @@ async fn request(trader: &Trader, line: &str, body: Value, status: u16) -> Value
     response.1
 }
 
-/// Waits until an account's state and reason, as `state: reason`, contain a text.
+/// Waits until the account's `state: reason` string contains `text`.
 async fn wait_for_account_state(trader: &Trader, name: &str, text: &str) {
     let has_state = |all: &Value| {
         let mut accounts = all.as_array().into_iter().flatten();
@@ -69,7 +69,7 @@ async fn account_can_be_added_rekeyed_disconnected_and_removed() {
     let (node, exchange, mut trader) = start_without_accounts().await;
     let mut ann = node.connect_new_session("ann").await;
     ann.subscribe("trades", Value::Null).await;
-    // The exchange keeps the first secret of a key.
+    // The exchange remembers the first secret used with a key, so register the correct one.
     exchange.get("/v2/account").await;
     let limits = json!({"secret": "mistyped-secret", "limits": {"orderShares": 5}});
     let new = account(&exchange, "ann", limits);
@@ -88,7 +88,7 @@ async fn account_can_be_added_rekeyed_disconnected_and_removed() {
     let stored = fs::read_to_string(trader.data_dir().join("accounts/ann")).expect("it is stored");
     assert!(!stored.contains("mistyped") && !stored.contains("alpaca"));
 
-    // An order that waited for the key goes out with the new one.
+    // An order queued while the key was invalid is sent after re-keying.
     request(&trader, "POST accounts/ann/orders", buy_order("first"), 201).await;
     request(
         &trader,
@@ -145,7 +145,7 @@ async fn account_can_be_added_rekeyed_disconnected_and_removed() {
 async fn queued_orders_of_removed_account_are_not_sent_after_readding() {
     let (_node, exchange, trader) = start_without_accounts().await;
     let new = account(&exchange, "ann", json!({}));
-    // A halt also holds for accounts that come later.
+    // A global halt also applies to accounts added later.
     trader.run_ok("halt");
     request(&trader, "POST accounts", new.clone(), 201).await;
     wait_for_account_state(&trader, "ann", "halted").await;
@@ -166,7 +166,7 @@ async fn queued_orders_of_removed_account_are_not_sent_after_readding() {
     let orders = exchange.get("/v2/orders?status=all").await;
     assert_eq!(orders.as_array().map(Vec::len), Some(1), "{orders}");
 
-    // Its stops may be gone in the middle of a flatten.
+    // Removal is rejected during a flatten, which may already have canceled the account's stops.
     request(&trader, "POST accounts/ann/flatten", Value::Null, 202).await;
     let refused = request(&trader, "DELETE accounts/ann", Value::Null, 409).await;
     assert_eq!(refused["error"]["code"], "flattening");
@@ -242,7 +242,7 @@ async fn cli_manages_accounts() {
         "account add ann --broker alpaca --url {url} {key}"
     ));
     wait_for_account_state(&trader, "ann", "refuses the key").await;
-    // One user's key does not fail the check.
+    // One account with a bad key does not fail the whole check.
     assert!(trader.run_ok("check").contains("account ann: NOT GOOD"));
     fs::write(&secret, "secret\n").expect("it can be written");
     trader.run_ok(&format!("account rekey ann {key}"));
@@ -280,7 +280,7 @@ async fn reload_applies_new_keys_and_removed_accounts() {
     );
 }
 
-/// The parameters, the token request and the stream's message are those of
+/// The OAuth parameters, token request and stream message follow
 /// docs.alpaca.markets/docs/using-oauth2-and-trading-api.
 #[tokio::test]
 async fn alpaca_oauth_login_and_revocation() {
@@ -333,7 +333,7 @@ async fn alpaca_oauth_login_and_revocation() {
         Some(vec![])
     );
     assert_eq!(status_of(&trader, "/health").await, 200);
-    // It would be carried out at the next login, whenever that is.
+    // Rejected, because the flatten would otherwise run at some unknown later login.
     request(&trader, "POST accounts/ann/flatten", Value::Null, 409).await;
     assert_eq!(trader.log_in(&exchange, "allow").await.0, 200);
     trader.order("third", "buy 3 AAPL");

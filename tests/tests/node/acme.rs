@@ -1,4 +1,4 @@
-//! Certificates from a CA by ACME: issued, kept, renewed; and a CA that fails does no harm.
+//! Tests for ACME certificates: issuance, persistence, renewal and CA failures.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +10,7 @@ use tidings_tests::{Certificate, Node, Pebble, RawHttp, RunningNode, TlsClient, 
 
 const DAY: u64 = 86_400;
 
-/// A node that gets its certificate from this CA.
+/// Configures `node` to obtain its certificate from the CA at `directory`.
 pub(crate) fn with_acme(node: Node, directory: &str, ca_file: &str) -> Node {
     node.config("acme.domains", json!(["localhost"]))
         .config("acme.contact", json!(["ops@tidings.example"]))
@@ -19,19 +19,19 @@ pub(crate) fn with_acme(node: Node, directory: &str, ca_file: &str) -> Node {
         .config("acme.ca", ca_file)
 }
 
-/// The same with its public listener where the CA will look for it.
+/// Returns an ACME node that listens on the port where Pebble validates challenges.
 fn acme_node(port: u16, pebble: &Pebble) -> Node {
     with_acme(Node::new(), &pebble.directory(), &pebble.ca_file())
         .config("listen.public", format!("127.0.0.1:{port}"))
 }
 
-/// The certificate that a client sees, if it trusts it.
+/// Returns the node's leaf certificate, or `None` if the TLS handshake fails.
 pub(crate) async fn leaf_cert(trust: &TlsClient, node: &RunningNode) -> Option<Vec<u8>> {
     let connected = trust.connect(node.public()).await;
     connected.ok().map(|(_, leaf_cert)| leaf_cert)
 }
 
-/// Waits until the node has a certificate that clients trust.
+/// Waits until the node serves a certificate that clients trust.
 pub(crate) async fn wait_until_trusted(trust: &TlsClient, node: &RunningNode) {
     eventually("clients trust it", async || {
         leaf_cert(trust, node).await.is_some()
@@ -43,12 +43,12 @@ pub(crate) async fn has_metric(node: &RunningNode, line: &str) -> bool {
     node.metrics().await.lines().any(|it| it == line)
 }
 
-/// Waits until the page of metrics has this line.
+/// Waits until `/metrics` contains `line`.
 pub(crate) async fn wait_for_metric(node: &RunningNode, line: &str) {
     eventually(line, async || has_metric(node, line).await).await;
 }
 
-/// What detailed health says of the certificate.
+/// Returns the `certificate` section of the detailed health report.
 pub(crate) async fn certificate_health(node: &RunningNode) -> Value {
     let mut health = node.health().await;
     health["certificate"].take()
@@ -85,14 +85,14 @@ async fn certificate_is_issued_and_reused_after_restart() {
         assert_eq!(mode(&dir.join(name)), 0o600, "{name}");
     }
     node.restart().await;
-    // At once: it was not asked for again.
+    // The stored certificate is served immediately, without a new order.
     let first = Some(first);
     assert_eq!(leaf_cert(&trust, &node).await, first);
     assert!(has_metric(&node, "tidings_acme_attempts_total{outcome=\"issued\"} 0").await);
     assert_eq!(node.log().matches("asking the CA").count(), 1);
     assert_eq!(pebble.log().matches("There are now 1 accounts").count(), 1);
 
-    // Its key was stolen, say.
+    // Force a renewal, as after a key compromise.
     let (status, output, _) = node.command(&["certificate", "renew"], "");
     assert!(
         status.success() && output.contains("the CA is asked"),
@@ -125,7 +125,7 @@ async fn external_account_binding_is_sent_to_ca() {
     let (status, _, error) = node.command(&["check"], "");
     assert_eq!(status.code(), Some(64));
     assert!(error.contains("eab_hmac_key go together"), "{error}");
-    // Many a CA writes it with padding.
+    // Many CAs hand out the key with base64 padding.
     let key = format!("{KEY}==");
     let node = node.config("acme.eab_hmac_key", key).start().await;
     let trust = pebble.trust().await;
@@ -151,7 +151,7 @@ async fn renewal_keeps_existing_connections() {
         connection.request("GET", "/health", &[], b"").await.status,
         200
     );
-    // By the same account.
+    // The renewal reused the ACME account.
     assert!(!pebble.log().contains("There are now 2 accounts"));
 }
 
@@ -182,7 +182,7 @@ async fn ca_failure_keeps_old_certificate_and_is_reported() {
 async fn clients_are_rejected_until_first_certificate_is_issued() {
     let (port, ca) = (port::free(), port::free());
     let node = Node::new();
-    // It is not known yet by whom the CA will be known.
+    // Pebble's root certificate does not exist yet, so start with a placeholder.
     let ca_file = node.file("authority.pem", &Certificate::new().ca_pem);
     let node = with_acme(node, &directory(ca), &ca_file)
         .config("listen.public", format!("127.0.0.1:{port}"))
@@ -197,7 +197,7 @@ async fn clients_are_rejected_until_first_certificate_is_issued() {
 
     let ca_pem = fs::read_to_string(pebble.ca_file()).expect("it can be read");
     node.replace_file("authority.pem", &ca_pem);
-    // An operator need not wait for the next attempt.
+    // A reload retries immediately instead of waiting for the backoff.
     let (status, output) = node.reload();
     assert!(status.success(), "{output}");
     wait_until_trusted(&trust, &node).await;
@@ -222,7 +222,7 @@ async fn failed_challenge_is_reported_and_backoff_survives_restart() {
     assert_eq!(node.log().matches("asking the CA").count(), 1);
 }
 
-/// A restart would ask again at once, and the next one too.
+/// Without persisted backoff state, every restart would contact the CA immediately.
 #[tokio::test]
 async fn ca_is_not_contacted_if_attempts_cannot_be_persisted() {
     let node = Node::new();
@@ -260,7 +260,7 @@ async fn invalid_ca_file_prevents_startup() {
     for (file, expected) in [
         (empty, "no certificate in it"),
         (invalid, "a certificate in it is none"),
-        // Nobody writes into it: whoever reads it waits for ever.
+        // Reading a FIFO that has no writer would block forever.
         (pipe, "must be a PEM file"),
     ] {
         let node = with_acme(Node::new(), &directory(1), &file);

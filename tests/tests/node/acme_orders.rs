@@ -1,5 +1,5 @@
-//! Orders at CAs that take their time, stumble, or want to know what is renewed: each is followed to its
-//! certificate, and no other is made.
+//! Tests for ACME orders against slow, flaky and ARI-enabled CAs. Each order must be followed
+//! through to its certificate without placing a second one.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,24 +12,26 @@ use tidings_tests::{CaResponse, Node, QuirkyCa, RunningNode, eventually, port};
 
 use crate::acme::{certificate_health, has_metric, leaf_cert, wait_until_trusted, with_acme};
 
-/// Where Pebble takes orders, shows them, is asked to issue, and has certificates.
+/// Pebble's URL paths for creating, reading and finalizing an order, and for downloading the
+/// certificate.
 const NEW_ORDER_PATH: &str = "/order-plz";
 const ORDER_PATH: &str = "/my-order/";
 const FINALIZE_PATH: &str = "/finalize-order/";
 const CERTIFICATE_PATH: &str = "/certZ/";
 
-/// A node that this CA can look at.
+/// Returns an ACME node that listens on the port where `ca` validates challenges.
 fn acme_node(port: u16, ca: &QuirkyCa) -> Node {
     with_acme(Node::new(), &ca.directory(), &ca.ca_file())
         .config("listen.public", format!("127.0.0.1:{port}"))
 }
 
-/// Whether the CA has taken an order. It refuses some nonces on purpose, and is then asked once more.
+/// Returns whether the CA accepted a new order. Pebble rejects some nonces on purpose, so not every
+/// request counts.
 fn is_order_accepted(request: &CaRequest, response: &CaResponse) -> bool {
     request.path == NEW_ORDER_PATH && response.status == 201
 }
 
-/// What of the certificate `tidings doctor` says.
+/// Returns the certificate line of the `tidings doctor` output.
 fn doctor_certificate_line(node: &RunningNode) -> String {
     let (_, output, _) = node.command(&["doctor"], "");
     let is_certificate_line = |line: &&str| line.split_whitespace().nth(1) == Some("certificate");
@@ -37,8 +39,8 @@ fn doctor_certificate_line(node: &RunningNode) -> String {
     line.expect("it looks at it").to_owned()
 }
 
-/// Company CAs have people look at orders, and some issue in batches: RFC 8555, section 7.4, has such
-/// an order "processing".
+/// Corporate CAs may review orders manually or issue in batches. Such an order stays "processing"
+/// (RFC 8555, section 7.4).
 #[tokio::test]
 async fn slow_order_is_resumed_after_restart() {
     let port = port::free();
@@ -103,8 +105,8 @@ async fn slow_order_is_resumed_after_restart() {
     assert!(has_metric(&node, "tidings_acme_failures 0").await);
 }
 
-/// RFC 8555, section 7.4: the order's state says what to do after `orderNotReady`. What stands in front
-/// of a CA answers 503 with a page for people.
+/// After `orderNotReady`, the order's status determines the next step (RFC 8555, section 7.4). The
+/// 503 with an HTML body imitates a proxy in front of the CA.
 #[tokio::test]
 async fn transient_failures_are_retried_within_one_order() {
     let port = port::free();
@@ -151,7 +153,7 @@ async fn transient_failures_are_retried_within_one_order() {
     );
 }
 
-/// RFC 9773, sections 4.2 and 5.
+/// Covers ACME Renewal Information (RFC 9773, sections 4.2 and 5).
 #[tokio::test]
 async fn renewal_follows_ari_and_names_replaced_certificate() {
     const EXPLANATION_URL: &str = "https://ca.example/why";
@@ -163,13 +165,14 @@ async fn renewal_follows_ari_and_names_replaced_certificate() {
         if request.path.starts_with("/renewal/") {
             let [start, end] = RENEWAL_WINDOW;
             let info = json!({"suggestedWindow": {"start": start, "end": end}, "explanationURL": EXPLANATION_URL});
-            // Not all send the header that the section wants.
+            // Omit `Retry-After`: the RFC asks for it, but not every CA sends it.
             return Some(CaResponse::new(200, info.to_string()));
         }
         if request.path != NEW_ORDER_PATH {
             return None;
         }
-        // The second that names one: by then the first has replaced it.
+        // Reject the second order with `replaces`, since the first has already replaced the
+        // certificate.
         let has_replaces = request.payload["replaces"].is_string();
         let accepted = seen.lock().expect("nothing panics while it is held").len();
         (has_replaces && accepted == 2).then(|| CaResponse::problem(409, "alreadyReplaced"))

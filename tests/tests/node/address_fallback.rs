@@ -1,4 +1,5 @@
-//! A name with several addresses, of which some are dead: the node reaches the one that is not.
+//! Tests that outgoing connections fall back to another address when one of a host's addresses is
+//! unresponsive.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-/// A host that drops what comes to it, as its queue is full; with what keeps it so.
+/// Makes `address` drop connection attempts by filling its accept queue. Lasts until the returned
+/// guard is dropped.
 async fn black_hole(address: SocketAddr) -> impl Sized {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(address).expect("a free port");
@@ -45,7 +47,7 @@ async fn hook_is_reached_when_first_address_is_unresponsive() {
     let node = Node::new();
     let hosts = "127.0.0.1 localhost\n127.0.0.2 two.test\n127.0.0.3 two.test\n";
     let hosts = node.file("hosts", hosts);
-    // The name is known to this node alone.
+    // A private mount namespace makes the host name resolve for this node only.
     let mount = format!("mount --bind {hosts} /etc/hosts && exec \"$@\"");
     let private_mounts = [
         "unshare",

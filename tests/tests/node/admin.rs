@@ -1,5 +1,5 @@
-//! The admin page over HTTP: who is let in, what a session may do, what other pages cannot have a
-//! browser do, and what the log says of it. The page itself is driven by `admin_page`.
+//! HTTP-level tests for the admin page: login, session permissions, CSRF protection and audit
+//! logging. `admin_page` tests the page itself in a browser.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ async fn node_with_root() -> RunningNode {
     node
 }
 
-/// An admin's browser: the cookie, the proof, and the headers that go with a request.
+/// A logged-in admin, holding the session cookie and CSRF token (`proof`) as a browser would.
 struct AdminSession<'n> {
     node: &'n RunningNode,
     cookie: String,
@@ -128,7 +128,7 @@ async fn admin_actions_work_and_are_audit_logged() {
         "{socket}"
     );
 
-    // What hands out secrets or speaks for users takes a key.
+    // Routes that expose secrets or act on behalf of users require an API key.
     for (method, path) in [
         ("GET", "/api/v1/backup"),
         ("GET", "/api/v1/sessions/x"),
@@ -232,7 +232,7 @@ async fn cross_site_requests_are_rejected() {
         );
         assert!(response.header("access-control-allow-origin").is_none());
     }
-    // Nor log somebody in as somebody else.
+    // Login CSRF is rejected too.
     let body = json!({"username": "root", "password": PASSWORD}).to_string();
     for (origin, kind, status) in [
         (other, "application/json", 403),
@@ -259,7 +259,8 @@ async fn failed_logins_lock_out_without_revealing_names() {
     let mut outcomes = Vec::new();
     for name in ["root", "nobody"] {
         let mut refused = Vec::new();
-        // On a busy machine one try may take longer than the first wait lasts. Each is twice as long.
+        // On a busy machine an attempt can outlast the first lockout. The backoff doubles, so keep
+        // trying.
         let locked = loop {
             let response = log_in(&node, name, "a wrong password", &[]).await;
             assert!(response.header("set-cookie").is_none());
@@ -278,7 +279,7 @@ async fn failed_logins_lock_out_without_revealing_names() {
         outcomes[0], outcomes[1],
         "a name that nobody has is told from one that somebody has"
     );
-    // A wait is at hand at once; the right password comes in when it is over.
+    // The lockout also applies to the correct password, which works once it expires.
     let start = Instant::now();
     let locked = log_in(&node, "root", PASSWORD, &[]).await;
     if locked.status == 429 {
@@ -304,7 +305,7 @@ async fn failed_logins_lock_out_without_revealing_names() {
     );
 }
 
-/// Whoever has not logged in has no more of the node's memory.
+/// Bounds the memory that an unauthenticated caller can make the node allocate.
 #[tokio::test]
 async fn login_body_size_is_limited() {
     let node = node_with_root().await;
@@ -318,7 +319,8 @@ async fn login_body_size_is_limited() {
     assert_eq!(log_in(&node, "root", PASSWORD, &[]).await.status, 200);
 }
 
-/// Browsers send the cookies of a host to all its ports: one of another program may have the name.
+/// Browsers send a host's cookies to all of its ports, so another program may have set one with the
+/// same name.
 #[tokio::test]
 async fn same_named_cookie_does_not_shadow_session() {
     let node = node_with_root().await;
@@ -380,7 +382,7 @@ async fn session_ends_on_relogin_password_change_or_removal() {
     let response = log_in(&node, "root", new, &[]).await;
     let cookie = AdminSession::from_response(&node, &response).cookie;
     node.restart().await;
-    // The account is kept, its sessions are not.
+    // The account survives a restart, but its sessions do not.
     let headers = [("Cookie", cookie.as_str())];
     let path = "/admin/session";
     let old = RawHttp::once(node.private(), "GET", path, &headers, b"").await;
@@ -439,7 +441,7 @@ async fn page_has_strict_csp_and_is_not_public() {
         .await;
     assert_eq!(overview.status, 200, "a key with the scope opens it");
     assert_eq!(overview.header("x-content-type-options"), Some("nosniff"));
-    // None of it is for the public.
+    // The public listener serves none of the admin routes.
     for path in [
         "/admin/",
         "/admin/app.js",

@@ -1,5 +1,4 @@
-//! The admin page as its operator sees it: the real page in headless Chromium, over a cluster with
-//! clients and load.
+//! End-to-end test of the admin page in headless Chromium, against a cluster with clients and load.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use crate::trader_orders::wait_for_state;
 
 const PASSWORD: &str = "correct horse battery staple";
 
-/// A browser on a busy machine takes its time.
+/// Timeout for the browser script, generous because the machine may be busy.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[tokio::test]
@@ -53,7 +52,7 @@ async fn admin_page_shows_cluster_and_acts_on_clients() {
     let verify_actions = async {
         page.wait_for_line("CANCELED ann").await;
         wait_for_state(&trader, "waits", "canceled").await;
-        // Nothing new is taken until the account is left.
+        // New orders are rejected until the account action has finished.
         eventually("orders are taken again", async || {
             trader.command("order buy 1 AAPL --account ann --id held").0
         })
@@ -75,7 +74,7 @@ async fn admin_page_shows_cluster_and_acts_on_clients() {
         bob_client.wait_for_end().await;
         page.wait_for_success().await;
     };
-    // The load never ends by itself.
+    // `load` loops forever, so this returns when the checks are done.
     tokio::select! {
         () = load => {}
         () = verify_actions => {}

@@ -1,5 +1,5 @@
-//! The namespace of Socket.IO's Admin UI: its protocol, spoken by `socket.io-client`, and the
-//! official page in headless Chromium.
+//! Tests for the Socket.IO Admin UI namespace, using `socket.io-client` and the official page in
+//! headless Chromium.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use tidings_tests::{DEFAULT_TIMEOUT, Node, RunningNode, Script, SioClient, event
 
 const PASSWORD: &str = "of the operator";
 
-/// A browser on a busy machine takes its time.
+/// Timeout for the browser script, generous because the machine may be busy.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// A node with an admin UI whose password is [`PASSWORD`].
+/// Returns a node with the Admin UI enabled and `PASSWORD` as its password.
 fn node(mode: &str) -> Node {
     Node::new()
         .config("node.name", "node-1")
@@ -84,7 +84,7 @@ async fn admin_ui_is_disabled_by_default() {
     assert_eq!(error, json!({"message": "Invalid namespace"}));
 }
 
-/// How many events nobody was shown.
+/// Returns the number of events that were dropped from the Admin UI feed.
 async fn dropped_event_count(node: &RunningNode) -> u64 {
     let metrics = node.metrics().await;
     let counts = metrics.lines().filter_map(|line| {
@@ -104,7 +104,8 @@ async fn event_feed_is_rate_limited_and_stops_without_admins() {
         for _ in 0..FLOOD_EVENTS {
             alice.emit("nothing:known", json!([])).await;
         }
-        // All before the first have been handled, and its turn is counted before the second.
+        // The first ack proves that the flood was handled, the second that the shard has published
+        // its counts.
         for _ in 0..2 {
             alice.call("nothing:known", json!(1)).await;
         }
@@ -118,13 +119,13 @@ async fn event_feed_is_rate_limited_and_stops_without_admins() {
         dropped_event_count(&node).await > 0
     })
     .await;
-    // Of what the client sent and was sent, so much at once, and as much again in each second.
+    // The token bucket still lets an initial burst of events through, and refills every second.
     let mut shown = 0;
     while shown < 50 {
         shown += usize::from(admin.next_event().await.name.starts_with("event_"));
     }
     admin.disconnect().await;
-    // Its node notices within a second.
+    // The node notices within a second that no admin is connected.
     let deadline = Instant::now() + DEFAULT_TIMEOUT;
     loop {
         let before = dropped_event_count(&node).await;

@@ -1,4 +1,5 @@
-//! The private API beyond emits, its edges, and login on the public listener.
+//! Tests for the private HTTP API and for login on the public listener. Basic emits are covered by
+//! `emit_api`.
 
 mod admin_socket;
 mod fast_path;
@@ -21,7 +22,7 @@ use tidings_tests::node::API_KEY;
 use tidings_tests::raw_http::Response;
 use tidings_tests::{Certificate, Node, RawHttp, RunningNode, SILENCE_PERIOD, SioClient};
 
-/// A stream of emits that is open: one has reached this client.
+/// Opens an emit stream and waits until its first event has reached `client`.
 async fn open_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> RawHttp {
     let mut http = RawHttp::connect(node.private()).await;
     let head = format!(
@@ -36,7 +37,8 @@ async fn open_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> R
     http
 }
 
-/// That the emit of [`open_stream`] was taken and the stream's last line says this.
+/// Asserts that the stream acknowledged the emit from `open_stream` and then ended with error
+/// `code`.
 #[track_caller]
 fn assert_stream_ended(response: &Response, code: &str) {
     let text = response.text();
@@ -47,7 +49,7 @@ fn assert_stream_ended(response: &Response, code: &str) {
     assert_eq!(lines[1]["error"]["code"], code, "{lines:?}");
 }
 
-/// A key made over the admin socket: its id and itself.
+/// Creates an API key through the admin socket. Returns its id and the key.
 fn key(node: &RunningNode, scopes: &[&str]) -> (String, String) {
     let mut args = vec!["key", "create", "test", "--json"];
     for scope in scopes {

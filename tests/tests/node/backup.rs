@@ -1,5 +1,5 @@
-//! Backups: of a node that runs and is busy, of one that does not; restored, the node has what it had,
-//! and no client is told that it missed nothing.
+//! Tests for backup and restore of running and stopped nodes. A restored node keeps its data, but
+//! never reports a client as recovered.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
 use tidings_tests::{Node, RawHttp, RunningNode, eventually};
 
-/// Runs `tidings` with its answer in JSON; panics unless that goes well.
+/// Runs a `tidings` command with `--json` and returns the parsed output. Panics on failure.
 fn run_json(node: &Node, args: &[&str]) -> Value {
     let args = [args, &["--json"]].concat();
     let out = node.run_ok(&args, "");
@@ -47,7 +47,7 @@ async fn backup_of_busy_node_can_be_restored() {
         |number: u32| json!({"room": "trades:alice", "event": "trade:executed", "data": number});
     node.emit(trade(1)).await;
 
-    // Sessions and events come and go meanwhile.
+    // Keep writing sessions and events during the backup.
     let busy = async {
         for number in 2..40 {
             node.emit(trade(number)).await;
@@ -73,7 +73,7 @@ async fn backup_of_busy_node_can_be_restored() {
     let output = run_json(&restored, &["restore", file]);
     assert_eq!(output["sessionsKept"], true);
     let other = restored.start().await;
-    // Who had a session has it, and who had a key has it.
+    // Sessions, API keys and accounts survive the restore.
     let path = format!("/api/v1/sessions/{}", alice.session_id);
     assert_eq!(other.api("GET", &path, Value::Null).await.0, 200);
     let (key, body) = (key["key"].as_str().expect("a key"), trade(100).to_string());
@@ -88,7 +88,7 @@ async fn backup_of_busy_node_can_be_restored() {
     let address = other.private();
     let response = RawHttp::once(address, "POST", "/admin/login", &headers, login.as_bytes()).await;
     assert_eq!(response.status, 200);
-    // The history is not the one that clients know.
+    // The history starts afresh, so that old offsets cannot match it.
     let history = other.get("/api/v1/rooms/trades%3Aalice/history").await;
     let events = history["events"].as_array().expect("a list");
     assert_eq!(events.len(), 1, "{history}");
@@ -109,7 +109,7 @@ async fn client_does_not_recover_on_restored_node() {
     client.expect("trade:executed").await;
     let recovery = client.drop_connection();
     run_json_on_started(&node, &["backup", path_str(&file)]);
-    // Kept by the node as it is, and unknown to its backup: a gap, if the backup went on from here.
+    // This event is not in the backup. Recovering from the restored history would silently skip it.
     node.emit(trade(2)).await;
     assert!(node.term().await.success());
 
@@ -135,7 +135,7 @@ async fn backup_and_restore_never_overwrite_other_data() {
     assert!(errors.contains("is no backup"), "{errors}");
     assert_eq!(std::fs::read_to_string(&note).expect("it is there"), "mine");
 
-    // Of a node that does not run; twice, as a backup may be replaced by a newer one.
+    // Back up the stopped node twice: an existing backup may be overwritten.
     for _ in 0..2 {
         let output = run_json_on_started(&node, &["backup", path_str(&file)]);
         assert_eq!(output["running"], false);

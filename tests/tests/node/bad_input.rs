@@ -1,4 +1,4 @@
-//! Bad input to every door: it is refused, and nobody else notices.
+//! Tests that malformed HTTP, API and Socket.IO input is rejected without affecting other clients.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tidings_tests::node::API_KEY;
 use tidings_tests::sio::SocketEnd;
 use tidings_tests::{EnginePolling, Incoming, Node, RawHttp, RunningNode};
 
-/// Checks that the node still serves clients and backends.
+/// Asserts that the node still accepts clients and emits.
 async fn assert_serving(node: &RunningNode) {
     let mut client = node.connect_new_session("witness").await;
     node.emit(json!({"user": "witness", "event": "still", "args": [1]}))
@@ -15,7 +15,7 @@ async fn assert_serving(node: &RunningNode) {
     client.expect("still").await;
 }
 
-/// Deterministic noise.
+/// Returns deterministic pseudo-random bytes (xorshift).
 fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut next = || {
@@ -83,7 +83,8 @@ mod http {
         for address in [node.public(), node.private()] {
             let headers = [("X-Long", long.as_str())];
             let mut http = RawHttp::connect(address).await;
-            // Refused before it was read to its end, it may not even be answered.
+            // The node may close the connection before reading the whole head, so the response can
+            // be lost.
             if let Ok(response) = http.try_request("GET", "/health", &headers, b"").await {
                 assert_eq!(response.status, 431, "{address}");
             }
@@ -95,7 +96,7 @@ mod http {
     async fn incomplete_request_times_out() {
         let node = Node::new().config("auth.mode", "none").start().await;
         let mut silent = RawHttp::connect(node.public()).await;
-        // Clients on bad networks are given 15 s, however their bytes are spread over them.
+        // A client gets 15 s in total to send its request head, however it spreads the bytes.
         let timeout = Duration::from_secs(20);
         let slow = async |delay| {
             let mut http = RawHttp::connect(node.public()).await;
@@ -104,7 +105,7 @@ mod http {
             http.send_bytes(part).await.expect("it can be sent");
             http.wait_for_close_within(timeout - delay).await
         };
-        // One whose request is whole may wait for its answer.
+        // A complete request, such as a long poll, may stay open beyond that timeout.
         let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
         session.send(&["40"]).await;
         assert!(session.poll().await[0].starts_with("40"));
@@ -128,7 +129,7 @@ mod http {
 mod api {
     use super::*;
 
-    /// Every route that takes a body, with the status that garbage must bring.
+    /// Method and path of every route that takes a body.
     const ROUTES: [(&str, &str); 14] = [
         ("POST", "/api/v1/emit"),
         ("POST", "/api/v1/emit/batch"),
@@ -176,7 +177,8 @@ mod api {
                 ];
                 let response = RawHttp::once(address, method, path, &headers, body).await;
                 if body == deep.as_bytes() {
-                    // It is JSON, and where any is taken it may be taken: nothing may overflow.
+                    // Deep nesting is valid JSON and some routes accept it. It must not overflow
+                    // the stack.
                     assert!(response.status < 500, "{path}: {}", response.text());
                     continue;
                 }

@@ -1,11 +1,12 @@
-//! Orders at a broker that ends, fills, frees and shows things later than it says.
+//! Tests against a broker whose cancels, fills, released shares and positions lag behind its
+//! responses.
 
 use serde_json::{Value, json};
 use tidings_tests::{SioClient, eventually, trader::Trader};
 
 use super::trader_orders::{expect_fills, expect_trade_event, setup_with_cash, wait_for_state};
 
-/// Has something come late at the exchange, in ms.
+/// Injects a fault that delays an action at the exchange by `ms` milliseconds.
 async fn inject_delay(exchange: &tidings_tests::trader::Exchange, fault: &str, ms: u64) {
     exchange
         .inject_fault(json!({"fault": fault, "ms": ms}))
@@ -17,7 +18,6 @@ async fn place(trader: &Trader, order: Value) {
     assert_eq!(placed.map(|(status, _)| status), Some(201));
 }
 
-/// Buys ten shares.
 async fn buy_ten_shares(trader: &Trader, ann: &mut SioClient) {
     let order =
         json!({"id": "ten", "symbol": "AAPL", "side": "buy", "type": "market", "quantity": 10});
@@ -33,7 +33,7 @@ async fn stop_is_replaced_despite_late_cancel_and_crash() {
                       "stopPrice": 80, "timeInForce": "gtc"});
     place(&trader, stop).await;
     wait_for_state(&trader, "stop", "working").await;
-    // Another price takes its place without a gap.
+    // A price change is applied in place, with no gap in protection.
     trader.run_ok("order replace stop --stop 85");
     let open_orders = async || {
         let open = exchange.get("/v2/orders").await;
@@ -46,7 +46,8 @@ async fn stop_is_replaced_despite_late_cancel_and_crash() {
     })
     .await;
 
-    // For fewer shares there has to be another order. Its old one ends late, and the program dies meanwhile.
+    // Reducing the quantity needs a new order. The old one is canceled late, and the trader crashes
+    // in between.
     inject_delay(&exchange, "late_cancel", 4_000).await;
     inject_delay(&exchange, "late_shares", 6_000).await;
     let change = json!({"quantity": 9, "validFor": 1});

@@ -1,5 +1,6 @@
-//! Seeded scenarios at each broker: own orders among foreign listings, options, coins, deposits, splits
-//! and old external orders, then a `flatten`. The exchange's own books are the oracle.
+//! Seeded scenarios for each broker. Each mixes the trader's orders with foreign listings, options,
+//! crypto, deposits, splits and old external orders, and ends with a `flatten`. The mock exchange's
+//! books are the oracle.
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
@@ -12,7 +13,8 @@ use tidings_tests::{
 
 use crate::brokers;
 
-/// Interactive Brokers lists orders once in five seconds, and `flatten` waits ten for positions.
+/// Timeout for each wait. IBKR lists orders only every five seconds, and `flatten` waits ten
+/// seconds for positions.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_SHARES: f64 = 150.0;
 const MAX_VALUE: f64 = 8_000.0;
@@ -27,7 +29,8 @@ enum Step {
     InvalidRequests,
     ExternalStock,
     OldOrderFills,
-    /// A coin at Alpaca and a foreign listing at Interactive Brokers, with a stop.
+    /// Buys an instrument other than a US stock and protects it with a stop: crypto at Alpaca, a
+    /// foreign listing at IBKR, an option at Schwab.
     OtherInstrument,
     CoveredCall,
     Deposit,
@@ -77,7 +80,7 @@ impl Scenario {
         scenario
     }
 
-    /// Requests the account at the exchange. Its API of Alpaca shows the accounts of all brokers.
+    /// Queries the mock exchange directly. Its Alpaca API exposes the accounts of all brokers.
     async fn oracle(&self, method: &str, path: &str, body: Value) -> Value {
         let (key, secret) = match self.broker {
             "ibkr" => ("gateway", ""),
@@ -92,7 +95,7 @@ impl Scenario {
             &login,
             body.as_bytes(),
         );
-        // An order that the account cannot afford is no fault.
+        // An external order may be rejected for lack of funds.
         let response = response.await;
         assert!(
             response.status < 300 || path == "/exchange/orders",
@@ -127,7 +130,7 @@ impl Scenario {
         self.wait_for_fills().await;
     }
 
-    /// Waits until no open order can fill at the present prices.
+    /// Waits until no open order can fill at the current prices.
     async fn wait_for_fills(&self) {
         let can_fill = |order: &Value| {
             let sign = if order["side"] == "buy" { 1.0 } else { -1.0 };
@@ -157,7 +160,8 @@ impl Scenario {
         self.wait_for_fills().await;
     }
 
-    /// Invariant: no fill exceeds a limit at the prices that were known when its order was sent.
+    /// Places an order through the trader. Invariant: no fill exceeds a limit at the prices known
+    /// when the order was sent.
     async fn place(&self, order: Value) {
         let all = "/v2/orders?status=all&limit=500&direction=asc";
         let before = self.rows(all).await.len();
@@ -186,7 +190,7 @@ impl Scenario {
         }
     }
 
-    /// Invariant: no request panics.
+    /// Sends orders with extreme or mistyped fields. Invariant: no request causes a panic.
     async fn send_invalid_requests(&mut self) {
         let values = json!([
             1e26,
@@ -209,7 +213,7 @@ impl Scenario {
             "side",
         ];
         for _ in 0..20 {
-            // The limits forbid it whatever the other fields are.
+            // The symbol is forbidden, so the order is rejected even if the other fields are valid.
             let mut order = json!({"symbol": FORBIDDEN_SYMBOL, "side": "buy", "type": "limit", "quantity": 1, "limitPrice": 1});
             let field = fields[self.rng.usize(..fields.len())];
             order[field] = values[self.rng.usize(..values.len())].clone();
@@ -230,7 +234,7 @@ impl Scenario {
             Step::OwnOrder => {
                 let mut order = match self.rng.u8(0..4) {
                     0 => json!({"type": "limit", "limitPrice": scaled_price(1.1)}),
-                    // It is far below the price, and fills at once.
+                    // This stop is far below the price, so it fills immediately.
                     1 => json!({"type": "stop", "stopPrice": 1}),
                     2 => {
                         json!({"type": "limit", "limitPrice": scaled_price(0.5), "timeInForce": "gtc"})
@@ -292,7 +296,7 @@ impl Scenario {
         }
     }
 
-    /// Invariant: afterwards no position is larger, reversed, or newly without its stop.
+    /// Flattens the account. Invariant: no position grows, reverses or loses its stop.
     async fn flatten(&self) {
         let (before, mut protected) = (self.positions().await, Vec::new());
         for symbol in before.keys() {
@@ -323,16 +327,17 @@ impl Scenario {
         }
     }
 
-    /// Invariant: every fill at the exchange is reported exactly once, in the statement and as an event.
+    /// Compares the trader's books with the exchange. Invariant: every fill is reported exactly
+    /// once, in the statement and as an event.
     async fn audit(&mut self) {
-        // Schwab lists a fill with its fee.
+        // Schwab lists a fill only once its fee is known.
         self.oracle("POST", "/exchange/fees", Value::Null).await;
         let mut expected = Totals::default();
         for order in self.rows("/v2/orders?status=all&limit=500").await {
             let symbol = Some(text(&order["symbol"])).filter(|it| STOCKS.contains(it));
             expected.add(symbol, &order["side"], &order["filled_qty"]);
         }
-        // A start reads the fills at once, and must not repeat any.
+        // A restart fetches fills immediately and must not duplicate any.
         self.trader.kill_and_restart().await;
         let booked = async || {
             let (statement, mut totals) = (
@@ -369,7 +374,8 @@ async fn next_fill_event(ann: &mut SioClient) -> Value {
     }
 }
 
-/// Quantities by side and US stock. Brokers have different names for the other instruments.
+/// Filled quantities by side and US stock. Other instruments share one entry, since brokers name
+/// them differently.
 #[derive(Debug, Default, PartialEq)]
 struct Totals(BTreeMap<String, f64>);
 

@@ -1,4 +1,5 @@
-//! Orders at brokers that know less than Alpaca, or want to be asked otherwise.
+//! Tests for order handling at Schwab and Interactive Brokers (IBKR), whose APIs report less than
+//! Alpaca's or work differently.
 
 use std::time::Duration;
 
@@ -10,12 +11,13 @@ use tidings_tests::{
 
 use crate::trader_orders::{expect_fills, expect_notice, expect_trade_event, wait_for_state};
 
-/// A node, an exchange, the executor with an account for ann, and ann, who listens.
+/// Starts a node, a mock exchange and a trader with ann's account at `broker`. Also returns ann's
+/// client, subscribed to her trades.
 pub(crate) async fn setup_broker(broker: &str) -> (RunningNode, Exchange, Trader, SioClient) {
     setup_broker_with(broker, "").await
 }
 
-/// The same, with more settings of the account.
+/// Like `setup_broker`, with additional account settings.
 pub(crate) async fn setup_broker_with(
     broker: &str,
     extra_settings: &str,
@@ -49,13 +51,13 @@ pub(crate) async fn setup_broker_with(
     (node, exchange, trader, ann)
 }
 
-/// The settings of an account whose user logs in.
+/// Returns the settings of a Schwab account, which requires an interactive login.
 fn schwab_settings(exchange: &Exchange) -> String {
     let url = exchange.url();
     format!("broker = 'schwab'\nurl = '{url}'\nkey = 'program'\nsecret = 'known'")
 }
 
-/// All kinds of orders are placed, replaced, canceled and filled; the program dies in between.
+/// Places, replaces, cancels and fills every order type, with trader crashes in between.
 async fn assert_order_lifecycle(broker: &str) {
     let (_node, exchange, mut trader, mut ann) = setup_broker(broker).await;
     trader.order("market", "buy 2 AAPL");
@@ -74,7 +76,8 @@ async fn assert_order_lifecycle(broker: &str) {
     exchange.set_price(111).await;
     expect_fills(&mut ann, "stop", 2.0).await;
 
-    // One share: the exchange splits other orders by chance, and a part of an exit may end the other one.
+    // Use one share: the exchange splits larger orders at random, and a partial fill of one exit
+    // may cancel the other.
     trader.order("guarded", "buy 1 AAPL --take-profit 130 --stop-loss 90");
     expect_fills(&mut ann, "guarded", 1.0).await;
     trader.kill_and_restart().await;
@@ -98,7 +101,8 @@ cases! {
     ibkr_order_lifecycle: assert_order_lifecycle("ibkr"),
 }
 
-/// Schwab ends the stop as soon as a part of the profit is taken (help of StreetSmart Central, Advanced Order Types).
+/// Schwab cancels the stop as soon as the take-profit is partially filled (StreetSmart Central
+/// help, "Advanced Order Types").
 #[tokio::test]
 async fn user_is_notified_when_partial_take_profit_cancels_stop() {
     let (_node, exchange, trader, mut ann) = setup_broker("schwab").await;
@@ -139,13 +143,13 @@ async fn user_logs_in_to_broker_in_browser() {
     assert!(account["loginEnds"].is_string(), "{account}");
 }
 
-/// Waits until the state of ann's account is explained with these words.
+/// Waits until the `reason` of ann's account contains `text`.
 async fn wait_for_account_reason(trader: &Trader, text: &str) {
     let has_reason = |accounts: &Value| accounts[0]["reason"].to_string().contains(text);
     trader.wait_until(text, "accounts", has_reason).await;
 }
 
-/// Has something go wrong at the exchange for the account of Interactive Brokers' gateway.
+/// Injects a fault at the mock exchange for the IBKR gateway's account.
 async fn inject_ibkr_fault(exchange: &Exchange, fault: Value) {
     let gateway = [("APCA-API-KEY-ID", "gateway"), ("APCA-API-SECRET-KEY", "")];
     let (path, fault) = ("/exchange/faults", fault.to_string());
@@ -153,7 +157,8 @@ async fn inject_ibkr_fault(exchange: &Exchange, fault: Value) {
     assert!(response.status < 300, "{}", response.text());
 }
 
-/// After the nightly restart, Interactive Brokers knows no order by its number, and its lists are empty at first.
+/// After its nightly restart, IBKR no longer finds orders by id, and its order lists are empty at
+/// first.
 #[tokio::test]
 async fn orders_survive_ibkr_session_reset() {
     let (_node, exchange, trader, mut ann) = setup_broker("ibkr").await;
@@ -174,7 +179,7 @@ async fn orders_survive_ibkr_session_reset() {
     assert_eq!(filled, ["new", "old"].map(|id| Some(id.to_owned())));
 }
 
-/// Interactive Brokers takes orders whose exits it refuses.
+/// IBKR can accept an order and still reject its exits.
 #[tokio::test]
 async fn user_is_notified_when_rejected_exits_leave_position_unprotected() {
     let (_node, exchange, trader, mut ann) = setup_broker("ibkr").await;
@@ -187,7 +192,7 @@ async fn user_is_notified_when_rejected_exits_leave_position_unprotected() {
     }
 }
 
-/// Interactive Brokers refuses some orders after it has taken them.
+/// IBKR can reject an order after accepting it.
 #[tokio::test]
 async fn user_is_notified_of_late_rejection() {
     let (_node, exchange, trader, mut ann) = setup_broker("ibkr").await;
@@ -198,7 +203,7 @@ async fn user_is_notified_of_late_rejection() {
     wait_for_state(&trader, "one", "rejected").await;
 }
 
-/// A user has one session at Interactive Brokers, and opens it on the phone.
+/// IBKR allows one session per user. Here the user has taken it over, for example from a phone.
 #[tokio::test]
 async fn trader_does_not_evict_competing_ibkr_session() {
     let (_node, exchange, trader, mut ann) = setup_broker("ibkr").await;
@@ -213,11 +218,12 @@ async fn trader_does_not_evict_competing_ibkr_session() {
     wait_for_account_reason(&trader, "logged in elsewhere").await;
 }
 
-/// Who asks Interactive Brokers too often is shut out for a quarter of an hour. Orders end in time all the same.
+/// IBKR blocks a caller for 15 minutes after too many requests. Queued orders must still expire on
+/// time.
 #[tokio::test]
 async fn order_expires_on_time_while_rate_limited() {
     let (_node, exchange, trader, _ann) = setup_broker("ibkr").await;
-    // It is looked at now and then.
+    // An open order keeps the trader polling, so that it runs into the rate limit.
     trader.order("one", "buy 1 AAPL --limit 90");
     wait_for_state(&trader, "one", "working").await;
     inject_ibkr_fault(
@@ -230,7 +236,7 @@ async fn order_expires_on_time_while_rate_limited() {
     wait_for_state(&trader, "two", "refused").await;
 }
 
-/// Also when another program has logged in for the same user.
+/// Schwab also revokes a login when another program logs in as the same user.
 #[tokio::test]
 async fn revoked_login_prompts_user_to_log_in_again() {
     let (node, exchange, trader, mut ann) = setup_broker("schwab").await;
@@ -249,8 +255,9 @@ async fn revoked_login_prompts_user_to_log_in_again() {
     expect_fills(&mut ann, "2", 1.0).await;
 }
 
-/// Where the broker knows no names, an order whose answer was lost is found by what it looks like. It is never
-/// sent again; if there are several, a person tells which it is, and others like it wait.
+/// Schwab has no client order ids, so an order whose response was lost is reconciled by its
+/// attributes and never resent. If several orders match, an operator must pick one, and similar
+/// orders wait until then.
 #[tokio::test]
 async fn order_without_client_id_is_reconciled_not_resent() {
     let (_node, exchange, trader, _ann) = setup_broker("schwab").await;
@@ -265,7 +272,7 @@ async fn order_without_client_id_is_reconciled_not_resent() {
     place("one").await;
     wait_for_state(&trader, "one", "working").await;
 
-    // Somebody has placed the same order by hand a moment before.
+    // An identical order was placed manually just before.
     let by_hand = json!({"symbol": "AAPL", "side": "buy", "type": "limit", "qty": "1", "limit_price": "90",
                          "time_in_force": "day"});
     exchange.request("POST", "/v2/orders", by_hand).await;
@@ -285,7 +292,7 @@ async fn order_without_client_id_is_reconciled_not_resent() {
     assert_eq!(orders.as_array().map(Vec::len), Some(4));
 }
 
-/// The pension may be listed first.
+/// The first account listed may be one that must not be traded, such as a pension.
 #[tokio::test]
 async fn orders_wait_until_user_selects_an_account() {
     let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&["--rate", "0"]));
@@ -309,7 +316,7 @@ async fn orders_wait_until_user_selects_an_account() {
     let is_named = |number: &Value| output.contains(number.as_str().expect("a number"));
     assert!(!succeeded && choices.iter().all(is_named), "{output}");
 
-    // Her own is the last one.
+    // Ann's trading account is the last one.
     let number = choices[1].as_str();
     let (status, account) = trader.log_in_and_choose(&exchange, "allow", number).await;
     assert_eq!((status, &account["choices"]), (200, &Value::Null));
@@ -320,7 +327,8 @@ async fn orders_wait_until_user_selects_an_account() {
     assert_eq!(positions[0]["symbol"], "AAPL");
 }
 
-/// Its clock may be off, and its answer to a new order names another one that was triggered just then, or none.
+/// Schwab's clock may be skewed, and its response to a new order may carry no id, or the id of
+/// another order that triggered at the same moment.
 #[tokio::test]
 async fn order_is_identified_despite_wrong_id_and_clock_skew() {
     let (_node, exchange, trader, _ann) = setup_broker("schwab").await;
@@ -387,14 +395,14 @@ async fn reload_adds_accounts_and_api_keys() {
     assert_eq!(status_of("POST", "/api/v1/halt").await, 403);
 }
 
-/// It may come back within a moment, which is not worth a word.
+/// The notice is delayed by a minute, so that brief outages do not alert the user.
 #[tokio::test]
 async fn user_with_open_orders_is_notified_of_broker_outage() {
     let (_node, exchange, trader, mut ann) = setup_broker("schwab").await;
     trader.order("one", "buy 1 AAPL --limit 1");
     wait_for_state(&trader, "one", "working").await;
     drop(exchange);
-    // The minute begins when the executor has noticed it.
+    // The delay starts when the trader first sees the error.
     wait_for_account_reason(&trader, "Connection refused").await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let text = expect_notice(&mut ann, "trouble").await["text"].to_string();

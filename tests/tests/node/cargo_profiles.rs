@@ -1,8 +1,8 @@
-//! How programs are compiled.
+//! Checks the Cargo build profiles.
 
 use std::collections::BTreeMap;
 
-/// How much a profile optimises the packages that it names.
+/// Returns the per-package `opt-level` overrides of a Cargo profile.
 fn opt_levels(profile: &str) -> BTreeMap<&'static str, &'static str> {
     let text = include_str!("../../../Cargo.toml");
     let section = text.split_once(&format!("[profile.{profile}.package]\n"));

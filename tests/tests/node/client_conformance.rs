@@ -1,6 +1,9 @@
-//! Black-box drivers of profile `kit`: the unmodified JavaScript and Python clients.
+//! Black-box tests that run the unmodified JavaScript and Python clients against the `kit`
+//! conformance profile.
 //!
-//! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node kit::` runs them against the reference.
+//! To run them against the reference implementation, use
+//!
+//! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node client_conformance::`.
 
 use tidings_tests::{ConformanceServer, Profile, Script, cases};
 

@@ -1,5 +1,5 @@
-//! What other clients than ours say on the wire, replayed: of .NET, Swift, Java, Python, of pages that a
-//! program loads from disk, and of browsers with cookies of every kind.
+//! Replays the wire behaviour of third-party clients: the .NET, Swift, Java and Python libraries,
+//! pages loaded from disk, and browsers with unusual cookies.
 
 use std::{
     collections::HashSet,
@@ -27,7 +27,7 @@ async fn accepts_origin(node: &RunningNode, origin: &str) -> bool {
     opened.is_ok()
 }
 
-/// socket.io-client-swift names its own address as a WebSocket's.
+/// socket.io-client-swift sends a `ws://` URL as its origin.
 #[tokio::test]
 async fn origin_may_use_ws_scheme() {
     let node = start_without_auth().await;
@@ -37,7 +37,7 @@ async fn origin_may_use_ws_scheme() {
     }
 }
 
-/// Electron and Cordova.
+/// Electron and Cordova pages have the origin `null` or `file://`.
 #[tokio::test]
 async fn file_origins_are_accepted_when_listed() {
     let origins = json!(["null", "file://"]);
@@ -70,7 +70,7 @@ async fn first_offered_subprotocol_is_selected() {
     assert_eq!(upgrade("").await, None);
 }
 
-/// .NET's SocketIOClient 4 sends no probe.
+/// .NET's SocketIOClient 4 upgrades without sending a probe.
 #[tokio::test]
 async fn upgrade_without_probe_is_accepted() {
     let node = start_without_auth().await;
@@ -89,7 +89,7 @@ async fn upgrade_without_probe_is_accepted() {
     assert!(ws.text_skipping_pings().await.starts_with(r#"42["e""#));
 }
 
-/// A cookie of a script's own, as browsers send it: in UTF-8.
+/// Browsers send cookies set by scripts as raw UTF-8.
 #[tokio::test]
 async fn non_ascii_cookie_does_not_hide_session_cookie() {
     let secret = "the-secret-of-the-app-1";
@@ -117,7 +117,8 @@ async fn non_ascii_cookie_does_not_hide_session_cookie() {
     assert!(response.contains("invalid_session"), "{response}");
 }
 
-/// .NET's, Java's and Android's clients would stay away until their heartbeat fails.
+/// After a close frame, the .NET, Java and Android clients do not reconnect until their heartbeat
+/// times out.
 #[tokio::test]
 async fn drain_sends_close_frame_only_to_browsers() {
     let mut node = start_without_auth().await;
@@ -141,7 +142,7 @@ async fn drain_sends_close_frame_only_to_browsers() {
     assert!(node.wait_for_exit(Duration::from_secs(10)).await.success());
 }
 
-/// Clients would take an error for a broken connection, and the official suite wants this very packet.
+/// Clients would treat an error as a broken connection, and the official suite expects a noop here.
 #[tokio::test]
 async fn poll_racing_client_close_gets_noop() {
     let node = start_without_auth().await;
@@ -151,8 +152,8 @@ async fn poll_racing_client_close_gets_noop() {
     assert_eq!(polling.get().await.status, 400);
 }
 
-/// A Python client takes 16 packets a time. If a ping waited behind a hundred events, it would be gone before
-/// it heard of it.
+/// The Python client gets 16 packets per poll. A ping queued behind a hundred events would time out
+/// before it arrived.
 #[tokio::test]
 async fn ping_is_sent_ahead_of_queued_events() {
     let node = Node::new()
@@ -175,15 +176,15 @@ async fn ping_is_sent_ahead_of_queued_events() {
     assert_eq!((&*first[0], &*first[1]), ("2", r#"42["e",0]"#));
 }
 
-/// Until its POST is answered, the client in JavaScript drops volatile events. It often says one as soon as it
-/// hears, by a poll, that it is connected.
+/// The JavaScript client drops volatile events while a POST is pending, and it often emits one as
+/// soon as a poll reports that it is connected.
 #[tokio::test]
 async fn post_is_answered_before_the_poll_it_triggers() {
     const ROUNDS: usize = 300;
     let node = start_without_auth().await;
     let done = AtomicBool::new(false);
     let in_order = std::thread::scope(|scope| {
-        // The two are served by different threads, which have to wait for a processor.
+        // Add CPU load, so that the threads serving the poll and the POST compete for a core.
         for _ in 0..3 {
             scope.spawn(|| {
                 let start = Instant::now();
@@ -192,7 +193,7 @@ async fn post_is_answered_before_the_poll_it_triggers() {
                 }
             });
         }
-        // The client may say more with that.
+        // The POST may carry further packets after the CONNECT.
         let posts = ["40", "40\u{1e}3"].into_iter().cycle().take(ROUNDS);
         let in_order = posts.filter(|post| is_post_answered_first(node.public(), post));
         let in_order = in_order.count();
@@ -204,7 +205,7 @@ async fn post_is_answered_before_the_poll_it_triggers() {
 
 fn is_post_answered_first(address: &str, post: &str) -> bool {
     let send_request = |mut stream: &TcpStream, method: &str, sid: &str, body: &str| {
-        // A client whose state is not kept is let in at once.
+        // With `recovery=0` the CONNECT is accepted immediately.
         let target = format!("{PATH}?EIO=4&transport=polling&recovery=0&sid={sid}");
         let target = target.trim_end_matches("&sid=");
         let length = body.len();
@@ -255,7 +256,8 @@ async fn active_poller_receives_large_burst() {
     }
 }
 
-/// As people call their rooms. Without the setting, letters beyond ASCII are refused.
+/// User-chosen room names need `chars = "any text"`. By default, spaces and non-ASCII characters
+/// are rejected.
 #[tokio::test]
 async fn channel_parameter_can_allow_any_text() {
     let chat = "[channels.chat]\nrooms = [\"chat:{room}\"]\nparams.room = { chars = \"any text\" }\n\
@@ -275,7 +277,7 @@ async fn channel_parameter_can_allow_any_text() {
     client.assert_silent_for(SILENCE_PERIOD).await;
 }
 
-/// Proxies keep idle connections for a minute.
+/// Proxies keep idle connections open for a minute.
 #[tokio::test]
 async fn keep_alive_outlasts_first_request_timeout() {
     let node = start_without_auth().await;
@@ -292,7 +294,7 @@ async fn keep_alive_outlasts_first_request_timeout() {
     );
 }
 
-/// Silence must not keep callers away from the private listener.
+/// Idle connections must not lock callers out of the private listener.
 #[tokio::test]
 async fn silent_connections_are_evicted_for_active_callers() {
     const SILENT_CONNECTIONS: usize = 4_500;
@@ -309,7 +311,7 @@ async fn silent_connections_are_evicted_for_active_callers() {
     assert_eq!(health.await.expect("it is answered").status, 200);
 }
 
-/// A client may answer long after the node was started anew, by the question's number alone.
+/// A client may send an ack long after the node has restarted, identified only by its ack id.
 #[tokio::test]
 async fn ack_ids_differ_across_restarts() {
     let mut node = start_without_auth().await;

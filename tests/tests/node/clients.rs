@@ -1,4 +1,5 @@
-//! Unmodified clients against the daemon with sessions: each client over each transport.
+//! Runs the unmodified JavaScript and Python clients over each transport, with session
+//! authentication.
 
 use tidings_tests::{Node, Script, cases};
 

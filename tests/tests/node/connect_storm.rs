@@ -1,18 +1,18 @@
-//! Everybody comes at once, as after a restart: nobody is turned away.
+//! Tests that no client is rejected when thousands connect at once, as after a restart.
 
 use serde_json::json;
 use tidings_tests::{Node, SioClient};
 use tokio::task::JoinSet;
 
-/// More than the control plane takes at once.
+/// Number of clients, chosen to exceed the control plane's queue capacity.
 const CLIENTS: usize = 5000;
 
-/// Each of them waits for a record on the disk before it is let in.
+/// Each connect has to wait for its recovery record to be persisted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_simultaneous_connects_are_accepted() {
     let node = Node::new()
         .config("auth.mode", "none")
-        // How fast they come in is the machine's business.
+        // Connect speed depends on the machine and is not under test.
         .config("auth.connect_timeout", "60s")
         .start()
         .await;

@@ -1,4 +1,4 @@
-//! The demo as its user sees it: the real page in headless Chromium, through a restart.
+//! End-to-end tests of `tidings demo` and its page in headless Chromium, including a restart.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -17,14 +17,14 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// A browser on a busy machine takes its time.
+/// Timeout for browser scripts, generous because the machine may be busy.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// `tidings demo` in a folder of its own.
+/// A `tidings demo` process running in a temporary directory.
 struct Demo {
     process: Process,
     home: TempDir,
-    /// The page's port; the API has the one after it.
+    /// Port of the demo page. The API listens on the next one.
     port: u16,
 }
 
@@ -33,7 +33,7 @@ impl Demo {
         Demo::start_binary(&binary()).await
     }
 
-    /// That of this program.
+    /// Starts the demo from the binary at `program`.
     async fn start_binary(program: &Path) -> Demo {
         let home = tempfile::tempdir().expect("a temporary folder can be made");
         let port = free_port_pair();
@@ -57,7 +57,7 @@ impl Demo {
         assert_eq!(self.wait_for_port().await, self.port);
     }
 
-    /// As the demo tells its users to do it.
+    /// Kills the trader through its pid file, as the demo instructs users to.
     fn kill_trader(&self) {
         let path = self.home.path().join("tidings-demo/trader/pid");
         let pid = std::fs::read_to_string(path).expect("the executor runs");
@@ -81,17 +81,18 @@ fn spawn(program: &Path, home: &TempDir, port: u16) -> Process {
     let mut command = StdCommand::new(program);
     command.args(["demo", "--port", &port.to_string()]);
     command.env("TMPDIR", home.path()).current_dir(home.path());
-    // Other clients of the page are spread over seconds; here is one.
+    // Skip spreading disconnects over several seconds, since there is only one client.
     command.env("TIDINGS_DRAIN__SPREAD", "0s");
     Process::spawn("tidings demo", command, &home.path().join("log"))
 }
 
-/// Two adjacent ports that nobody has, below those that the system hands out by itself: both must
-/// still be free when the demo comes back.
+/// Finds two adjacent free ports below the ephemeral range, so that they are still free when the
+/// demo restarts.
 fn free_port_pair() -> u16 {
     static DEMOS: AtomicU16 = AtomicU16::new(0);
     let first = 20_000 + u16::try_from(std::process::id() % 10_000).expect("it is small");
-    // Another test may be about to take those that were free for it.
+    // Start each demo at a different offset, since another test may be about to bind the ports that
+    // it found.
     let first = first + 100 * DEMOS.fetch_add(1, Relaxed);
     (first..32_000)
         .step_by(2)
@@ -124,7 +125,7 @@ async fn demo_runs_without_trader_binary() {
     let login = RawHttp::once(&address, "POST", "/auth/login", &headers, login).await;
     let client = Connector::to(&address).auth(login.json()).connect().await;
     let mut client = client.expect("she is let in");
-    // What the page takes for that.
+    // The page treats this error as "no trader".
     let ack = client.call("order:list", Value::Null).await;
     assert_eq!(ack["error"]["code"], "unknown_event", "{ack}");
 }
@@ -170,7 +171,7 @@ async fn demo_page_survives_restart() {
         matches!(status, Ok(status) if status.success()),
         "{status:?}:\n{output}"
     );
-    // Not merely refreshed: what happened meanwhile came, too.
+    // The page recovered the missed events instead of merely reloading its state.
     assert!(output.contains("came back: recovered"), "{output}");
 }
 

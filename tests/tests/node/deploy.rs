@@ -1,5 +1,5 @@
-//! `packaging/deploy` step by step, with stand-ins for `tidings`, `systemctl` and `systemd-run`; the
-//! tests of a whole machine run it with the real ones.
+//! Tests for the `packaging/deploy` script, with stubs for `tidings`, `systemctl` and
+//! `systemd-run`. The system tests run it against the real programs.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,12 +11,12 @@ use tempfile::TempDir;
 
 const VALID_ENV: &str = "TIDINGS_API_KEY=0123456789abcdef\nSESSION_SECRET='fedcba 9876543210'\n";
 
-/// A machine that the script finds itself on.
+/// A temporary directory that holds the stub programs and files for one deployment.
 struct FakeHost {
     home: TempDir,
 }
 
-/// Reads the file as systemd would, as far as the tests go, and hands over what is in `credstore`.
+/// Stub for `systemd-run`. Loads the environment file and passes on credentials from `credstore`.
 const SYSTEMD_RUN_STUB: &str = r#"#!/usr/bin/env bash
 echo "systemd-run ${*//$'\n'/ }" >>"$CALLS"
 home=$(dirname "$CALLS")
@@ -39,13 +39,13 @@ set -a
 exec "${@//\$\$/\$}"
 "#;
 
-/// Notes each call; one that `fails` names fails.
+/// Stub that records each call, and fails if the call is listed in the `fails` file.
 const RECORDING_STUB: &str = r#"#!/bin/sh
 echo "$(basename $0) $*" >>"$CALLS"
 if grep -qxF "$(basename $0) $1" "$FAILS"; then echo broken; exit 1; fi
 "#;
 
-/// The same, with a unit that is as `state` says.
+/// Suffix for `RECORDING_STUB` that makes `systemctl` report the unit state in the `state` file.
 const SYSTEMCTL_STUB: &str = r#"
 case $1 in
     show) cat "$(dirname "$CALLS")/state" ;;
@@ -54,7 +54,7 @@ esac
 "#;
 
 impl FakeHost {
-    /// One on which a node with an environment of before runs well.
+    /// Creates a host with a healthy node and an existing environment file.
     fn new() -> FakeHost {
         let host = FakeHost {
             home: tempfile::tempdir().expect("a temporary folder can be made"),
@@ -73,7 +73,8 @@ impl FakeHost {
         host
     }
 
-    /// The next restart is the script's end: its process group, as of a terminal, gets a signal.
+    /// Makes the restart with the new environment send `signal` to the script's process group, as a
+    /// terminal would.
     fn signal_on_restart(&self, signal: &str) {
         let once = format!(
             "case $1 in restart) grep -q BEFORE \"$(dirname \"$CALLS\")/environment\" \
@@ -104,18 +105,18 @@ impl FakeHost {
         fs::set_permissions(self.path(&path), mode).expect("it is ours");
     }
 
-    /// Deploys an environment while these calls fail; the exit code and what was printed.
+    /// Deploys `env_file` while the calls in `fails` fail. Returns the exit code and output.
     fn deploy(&self, env_file: &str, fails: &[&str]) -> (i32, String) {
         self.write_file("new", env_file);
         self.write_file("fails", &(fails.join("\n") + "\n"));
-        // Whoever runs the tests may ignore signals, and a shell keeps to that.
+        // Reset signal dispositions: the test runner may ignore signals, and a shell inherits that.
         let mut script = Command::new("env");
         script.arg("--default-signal");
         script.arg(root().join("packaging/deploy"));
         self.run(script)
     }
 
-    /// Runs the script with its arguments; -1 says that a signal ended it.
+    /// Runs the deploy script. Returns its exit code (-1 if a signal killed it) and output.
     fn run(&self, mut script: Command) -> (i32, String) {
         for (option, name) in [
             ("--env-file", "new"),
@@ -143,7 +144,7 @@ impl FakeHost {
         (code, printed + &String::from_utf8_lossy(&output.stderr))
     }
 
-    /// The calls that do something, by program and first argument.
+    /// Returns the recorded calls as program and first argument, omitting queries and wrappers.
     fn calls(&self) -> Vec<String> {
         let brief = |line: &str| line.split(' ').take(2).collect::<Vec<_>>().join(" ");
         let calls = self.read("calls");
@@ -155,7 +156,7 @@ impl FakeHost {
         calls.filter(is_mutating).collect()
     }
 
-    /// Whether the environment is that of before, and nothing of a deployment is left.
+    /// Asserts that the original environment file is in place and no temporary files remain.
     fn assert_unchanged(&self) {
         assert_eq!(self.read("environment"), "BEFORE=1\n");
         assert!(!self.path("environment.before").exists());
@@ -187,7 +188,7 @@ fn successful_deploy_runs_all_steps() {
     assert_eq!(mode.permissions().mode() & 0o777, 0o600, "it holds secrets");
     assert!(!host.path("environment.before").exists());
     assert!(!host.path("environment.new").exists());
-    // Arguments are for everybody to see.
+    // Command lines are world-readable, so they must not contain secrets.
     let calls = host.read("calls");
     assert!(!calls.contains("0123456789abcdef"), "{calls}");
     assert!(!calls.contains("fedcba"), "{calls}");
@@ -244,7 +245,7 @@ fn missing_required_variable_aborts_before_any_change() {
 #[test]
 fn required_variable_is_found_in_large_env_file() {
     let host = FakeHost::new();
-    // More than a pipe holds.
+    // Larger than a pipe buffer.
     let many = (0..300).map(|n| format!("APP_VARIABLE_{n}={}\n", "x".repeat(400)));
     let many = many.collect::<Vec<_>>().concat();
     let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + &many), &[]);
@@ -392,7 +393,7 @@ fn failed_preflight_step_changes_nothing() {
 #[test]
 fn unhealthy_node_is_rolled_back() {
     let host = FakeHost::new();
-    // Well only with the environment of before.
+    // The health check passes only with the old environment.
     host.install_stub(
         "tidings",
         "#!/bin/sh\necho \"tidings $1\" >>\"$CALLS\"\n\

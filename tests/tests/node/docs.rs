@@ -1,10 +1,10 @@
-//! What the documentation claims: its examples print what it says they print, and its links lead
-//! somewhere.
+//! Tests that the documentation's examples print their documented output and that its links
+//! resolve.
 //!
-//! An example is a fenced block with `test=NAME` after its language. It runs as a reader would run
-//! it, against a real node, while the test plays the backend. `readme` runs those of the README,
-//! `moving` those of a chat, and `example_page` the page with login. What it prints must be the block
-//! with `prints=NAME`, line by line.
+//! An example is a fenced block with `test=NAME` after its language. It runs unmodified against a
+//! real node, with the test acting as the backend. Its output must match the `prints=NAME` block
+//! line by line. `readme` runs the README's examples, `migration_guide` the chat, and
+//! `example_page` the login page.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-/// The examples that a test here runs.
+/// Names of all example blocks that a test runs.
 const TESTED_EXAMPLES: [&str; 20] = [
     "backend",
     "backend-python",
@@ -86,7 +86,8 @@ fn no_link_is_broken() {
     assert!(dead.is_empty(), "dead links:\n{}", dead.join("\n"));
 }
 
-/// Each part and each crate's folders; what is deeper is found in its part's first lines.
+/// Checks only the top level of each crate. Nested modules are described in their parent's module
+/// docs.
 #[test]
 fn code_map_lists_every_module() {
     let text = read(&root().join("docs/WEBSOCKET_ARCHITECTURE.md"));
@@ -286,7 +287,7 @@ async fn hook_server_examples_respond_and_verify_signatures() {
     }
 }
 
-/// Computed by another program than the node.
+/// Computes a hook signature in Python, independently of the node's implementation.
 fn signature(secret: &str, at: u64, body: &[u8]) -> String {
     let code = "import hashlib, hmac, sys; a = [x.encode() for x in sys.argv[1:]]; \
                 print(hmac.new(a[0], a[1] + b'.' + a[2], hashlib.sha256).hexdigest())";
@@ -299,7 +300,7 @@ fn signature(secret: &str, at: u64, body: &[u8]) -> String {
     format!("t={at},v1={}", hex.trim())
 }
 
-/// Waits until the one client has left polling for WebSocket.
+/// Waits until the only client has upgraded from polling to WebSocket.
 async fn wait_for_upgrade(node: &RunningNode) {
     eventually("the client has upgraded", async || {
         let sockets = node.get("/api/v1/sockets").await;
@@ -308,16 +309,16 @@ async fn wait_for_upgrade(node: &RunningNode) {
     .await;
 }
 
-/// An example that runs. Dropping it ends it.
+/// A running documentation example. The process is killed on drop.
 struct Example {
     name: String,
     child: Child,
     output: Lines<BufReader<ChildStdout>>,
-    /// The lines that the page says it prints.
+    /// Output lines as documented.
     expected: Vec<String>,
-    /// How many of them it has printed.
+    /// Number of expected lines matched so far.
     printed: usize,
-    /// Holds the script and the way to the installed packages.
+    /// Holds the script and a symlink to `node_modules`.
     _dir: TempDir,
 }
 
@@ -326,7 +327,7 @@ impl Example {
         Example::start_with(name, node, session, &[])
     }
 
-    /// The same with more in its environment.
+    /// Like `start`, with additional environment variables.
     fn start_with(
         name: &str,
         node: &RunningNode,
@@ -389,7 +390,8 @@ impl Example {
         }
     }
 
-    /// Waits until so many lines are printed in all, each as the page has it.
+    /// Waits until the example has printed `lines` lines in total, checking each against the
+    /// documentation.
     async fn expect_lines(&mut self, lines: usize) {
         while self.printed < lines {
             let expected = self.expected[self.printed].clone();
@@ -417,7 +419,7 @@ impl Example {
         );
     }
 
-    /// Fails the test with what the example wrote to standard error.
+    /// Fails the test, including the example's stderr in the message.
     async fn fail(&mut self, problem: &str) {
         let _ = self.child.start_kill();
         let mut errors = String::new();
@@ -428,11 +430,11 @@ impl Example {
     }
 }
 
-/// A fenced block.
+/// A fenced code block in a Markdown page.
 pub(super) struct CodeBlock {
-    /// Where it stands.
+    /// Path of the page, relative to the repository root.
     pub(super) page: String,
-    /// What follows the opening fence.
+    /// Info string after the opening fence.
     pub(super) info: String,
     pub(super) text: String,
 }
@@ -442,7 +444,7 @@ impl CodeBlock {
         self.info.split(' ').next().unwrap_or_default()
     }
 
-    /// The name in `key=NAME`.
+    /// Returns the value of `key=VALUE` in the info string.
     pub(super) fn attribute(&self, key: &str) -> Option<String> {
         let words = self.info.split(' ').skip(1);
         let mut pairs = words.filter_map(|word| word.split_once('='));
@@ -461,7 +463,7 @@ fn find_block(key: &str, name: &str) -> Option<CodeBlock> {
     blocks.find(|block| block.attribute(key).as_deref() == Some(name))
 }
 
-/// Those of the manual.
+/// Returns all code blocks in the README and `docs/`.
 pub(super) fn blocks() -> Vec<CodeBlock> {
     let mut blocks = Vec::new();
     let root = root();
@@ -487,7 +489,7 @@ pub(super) fn blocks() -> Vec<CodeBlock> {
     blocks
 }
 
-/// All pages that people read.
+/// Returns the paths of all Markdown pages to check.
 fn pages() -> Vec<PathBuf> {
     let root = root();
     let mut pages: Vec<PathBuf> = [
@@ -507,7 +509,7 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The links of a page to files and headings of this repository, outside of fenced blocks.
+/// Returns the page's links to files and headings in this repository, skipping code blocks.
 fn links(text: &str) -> Vec<&str> {
     let prose = text.split("\n```").step_by(2);
     let targets = prose.flat_map(|text| text.split("](").skip(1));
@@ -517,8 +519,8 @@ fn links(text: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The anchors that headings get: lower case, spaces as hyphens, most punctuation left out. And those
-/// of headings that stand on another page now.
+/// Returns the page's anchors: heading slugs (lower case, hyphens for spaces, most punctuation
+/// removed) and the explicit `<a id>` anchors of moved sections.
 fn anchors(text: &str) -> BTreeSet<String> {
     let prose = text.split("\n```").step_by(2);
     let headings = prose

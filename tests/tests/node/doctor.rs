@@ -1,4 +1,4 @@
-//! `tidings doctor`: each kind of trouble is found, with what to do, and nothing is changed.
+//! Tests that `tidings doctor` detects each kind of problem, gives advice and changes nothing.
 
 use std::fs;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use tidings_tests::cluster::{cluster_node, new_key};
 use tidings_tests::port;
 use tidings_tests::{Certificate, Mongod, Node, RunningNode, eventually};
 
-/// What a doctor says: `mark about what → advice` for each finding.
+/// Formats each finding of a JSON report as `mark about what → advice`.
 fn lines(report: &str) -> Vec<String> {
     let report: Value = serde_json::from_str(report).unwrap_or_else(|e| panic!("{e}: {report}"));
     let findings = report["findings"].as_array().expect("there are findings");
@@ -34,7 +34,8 @@ fn run_doctor(node: &Node) -> (ExitStatus, Vec<String>) {
     (status, lines(&out))
 }
 
-/// The line that begins so and has all that stands between the dots, in any order.
+/// Asserts that a finding matches `pattern`: a prefix, then fragments separated by ` … ` that may
+/// appear in any order.
 #[track_caller]
 fn assert_finding(lines: &[String], pattern: &str) {
     let (prefix, parts) = pattern.split_once(" … ").unwrap_or((pattern, ""));
@@ -67,7 +68,7 @@ async fn healthy_node_has_no_problems() {
     assert_finding(&lines, "ok clock");
 }
 
-/// The settings may be half edited, or lack secrets that systemd hands to the service alone.
+/// The config file may be half edited, or lack secrets that systemd passes only to the service.
 #[tokio::test]
 async fn commands_reach_running_node_despite_invalid_config() {
     let mut node = Node::new().start().await;
@@ -107,7 +108,7 @@ async fn commands_reach_running_node_despite_invalid_config() {
     }
 }
 
-/// The node in the usual folder could be another.
+/// Falling back to the default data directory could reach a different node.
 #[tokio::test]
 async fn commands_fail_when_config_file_is_missing() {
     let node = Node::new().start().await;
@@ -164,7 +165,8 @@ async fn reports_used_ports_writable_dir_and_store_leftovers() {
     assert_finding(&found, "problem store damage was found … tidings restore");
 }
 
-/// What the doctor says who is given nothing but the node's folder and another address.
+/// Runs `doctor` with a config that has only the node's data directory and a different listen
+/// address.
 fn findings_with_other_config(node: &RunningNode) -> Vec<String> {
     let dir = node.data_dir();
     let text = format!("listen.public = '127.0.0.1:1'\nnode.data_dir = {dir:?}\n");
@@ -175,7 +177,7 @@ fn findings_with_other_config(node: &RunningNode) -> Vec<String> {
     lines(&out)
 }
 
-/// Its ports and its store are its own, though it does not say so.
+/// A hung node still owns its ports and store, so they must not be reported as conflicts.
 #[tokio::test]
 async fn reports_hung_node_and_config_drift() {
     let node = Node::new().start().await;
@@ -210,7 +212,7 @@ async fn recognizes_advertised_cluster_address() {
     );
 }
 
-/// What an earlier run has left says nothing of where this one is going to.
+/// A `listening.json` left by an earlier run says nothing about the addresses of this one.
 #[tokio::test]
 async fn ignores_stale_addresses_while_node_starts() {
     let node = cluster_node("a", &new_key());
@@ -220,13 +222,13 @@ async fn ignores_stale_addresses_while_node_starts() {
     let file = file.to_str().expect("UTF-8");
     let stale = r#"{"public":"127.0.0.1:1","private":"127.0.0.1:2"}"#;
     let wrapper = format!("echo '{stale}' > \"$0\"; exec \"$@\"");
-    // It takes a while to find that nobody is there.
+    // An unreachable seed delays startup.
     let node = node
         .config("cluster.seeds", json!([port::address()]))
         .wrapper(&["sh", "-c", &wrapper, file])
         .launch();
     eventually("it begins", async || {
-        // Without the cluster's: it would wait for the dead, too.
+        // Omit the cluster settings, or `doctor` would also wait for the unreachable seed.
         let found = findings_with_other_config(&node);
         let stale = "listens on 127.0.0.1:1 ";
         assert!(!found.iter().any(|line| line.contains(stale)), "{found:#?}");
@@ -236,7 +238,7 @@ async fn ignores_stale_addresses_while_node_starts() {
     .await;
 }
 
-/// Another user cannot tell whether one runs.
+/// Without access to the data directory, `doctor` cannot know whether a node is running.
 #[tokio::test]
 async fn skips_port_and_store_checks_without_data_dir_access() {
     let node = Node::new();
@@ -386,7 +388,7 @@ async fn reports_snapshot_filters_that_match_no_document() {
     let missing = "warning mongodb no document of app.portfolios has the field userId";
     let named = format!("{missing} … channels.portfolio.snapshot");
     assert_finding(&found, &named);
-    // There are no watchlists yet, and the trades are as they should be.
+    // No warning for watchlists (empty collection) or trades (correct field).
     let named = |line: &&String| line.contains("has the field");
     assert_eq!(found.iter().filter(named).count(), 1, "{found:#?}");
 

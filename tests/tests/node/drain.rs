@@ -1,4 +1,5 @@
-//! SIGTERM: clients move, emits in flight are delivered or refused, the exit is clean and timely.
+//! Tests for graceful shutdown on SIGTERM: clients are told to reconnect, in-flight emits are
+//! delivered or rejected, and the node exits cleanly and on time.
 
 use std::time::{Duration, Instant};
 

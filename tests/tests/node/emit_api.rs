@@ -1,4 +1,4 @@
-//! How backends emit: targets, acknowledgements, idempotency, batches, streams, refusals.
+//! Tests for the emit API: targets, acknowledgements, idempotency, batches, streams and errors.
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
@@ -426,7 +426,8 @@ mod inspect {
         bob.assert_silent_for(SILENCE_PERIOD).await;
     }
 
-    /// It has stopped polling and hears this on its WebSocket, or it would come back.
+    /// The client has stopped polling, so DISCONNECT must arrive on the WebSocket. Otherwise it
+    /// would reconnect.
     #[tokio::test]
     async fn disconnect_reaches_client_during_upgrade() {
         const PATH: &str = "/socket.io/";

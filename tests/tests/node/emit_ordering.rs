@@ -1,4 +1,4 @@
-//! What one emitter says reaches a client in that order, whatever the rooms promise.
+//! Tests that a client receives one emitter's events in order, across live and recoverable rooms.
 
 use serde_json::{Value, json};
 use tidings_tests::{
@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Rooms of all promises, and recoverable ones whose histories have nothing to do with each other.
+/// A mix of live rooms and recoverable rooms with independent histories.
 const ROOMS: [&str; 5] = ["trades:ann", "user:ann", "kept", "portfolio:ann", "news"];
 
 const CHANNELS: &str = "
@@ -44,7 +44,7 @@ async fn subscriber(node: &RunningNode) -> SioClient {
     ann
 }
 
-/// The emits of one emitter, each to another room than the one before.
+/// Returns numbered emits that cycle through `ROOMS`.
 fn emits() -> impl Iterator<Item = Value> {
     let rooms = ROOMS.iter().cycle().take(EVENTS);
     let emits = rooms.enumerate();

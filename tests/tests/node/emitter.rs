@@ -1,4 +1,4 @@
-//! The emitters for Node and Python, as they are installed.
+//! Tests for the installed Node.js and Python emitter packages.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tidings_tests::{Certificate, EngineWs, Node, RawHttp, RunningNode, Script, node::API_KEY};
 use tokio::time::sleep;
 
-/// The same program in both languages, against this node.
+/// Prepares a JavaScript or Python script (by file extension) to run against `node`.
 fn script(file: &str, node: &RunningNode) -> Script {
     let script = match file.ends_with(".py") {
         true => Script::python(file),
@@ -67,7 +67,7 @@ async fn each_emitter_method_reaches_its_targets() {
             let packet = client.text_skipping_pings().await;
             let start = packet.find('[').expect("an event");
             let mut event: Value = serde_json::from_str(&packet[start..]).expect("JSON");
-            // Clients that may recover get an offset behind the arguments.
+            // Strip the offset that recoverable clients get after the arguments.
             let len = expected.as_array().map_or(0, Vec::len);
             event.as_array_mut().expect("a list").truncate(len);
             assert_eq!(event, expected, "{file}");
@@ -143,7 +143,8 @@ async fn tls_connection_requires_trusted_ca() {
     let node = Node::new().tls(&certificate);
     let ca_file = node.file("authority.pem", &certificate.ca_pem);
     let node = node.start().await;
-    // Only the public listener speaks TLS on this machine alone. That it is the wrong one is heard over TLS.
+    // On loopback only the public listener uses TLS. The "wrong listener" error proves that the
+    // handshake succeeded.
     let address = format!("https://{}", node.public());
     for file in ["emitter/address.mjs", "emitter/address.py"] {
         let address_script = || script(file, &node).arg(&address);
@@ -175,7 +176,7 @@ async fn trading_routes_can_be_batched_and_are_idempotent() {
     assert_eq!(results[3]["error"]["code"], "invalid_params");
     assert_eq!(results[4]["error"]["code"], "not_found");
 
-    // At its own route, the header has the id.
+    // On the dedicated route, the id goes in the `Idempotency-Key` header.
     for (id, status, error) in [
         ("one", 202, Value::Null),
         ("é", 400, json!("invalid_params")),

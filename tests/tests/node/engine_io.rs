@@ -1,7 +1,10 @@
-//! Engine.IO 4 on the wire. Each row of the official suite and what the suite does not look at.
+//! Engine.IO 4 wire protocol tests: every case of the official suite, plus cases that it omits.
 //!
-//! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node engine_io::` runs the same tests against
-//! the reference implementation; where Tidings differs on purpose, the test says how.
+//! To run them against the reference implementation, use
+//!
+//! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node engine_io::`.
+//!
+//! Tests note where Tidings differs on purpose.
 
 use std::time::{Duration, Instant};
 
@@ -18,30 +21,30 @@ const MAX_PAYLOAD: usize = 1_000_000;
 const PING_INTERVAL: Duration = Duration::from_millis(300);
 const PING_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Both clocks start within a round trip of each other.
+/// Tolerance for the client's and server's timers starting up to one round trip apart.
 const CLOCK_SKEW: Duration = Duration::from_millis(20);
 
-/// With usual timers: a busy machine may take longer for anything than the suite's heartbeat lets it
-/// live.
+/// Starts a server with normal timers. The official suite's short heartbeat can expire on a busy
+/// machine.
 async fn server() -> ConformanceServer {
     ConformanceServer::start(Profile::Patient).await
 }
 
-/// A server, and a session over polling.
+/// Starts a server and opens a polling session.
 async fn server_with_polling() -> (ConformanceServer, EnginePolling) {
     let server = server().await;
     let (polling, _) = EnginePolling::open(server.address(), PATH).await;
     (server, polling)
 }
 
-/// A server, and a session over WebSocket.
+/// Starts a server and opens a WebSocket session.
 async fn server_with_websocket() -> (ConformanceServer, EngineWs) {
     let server = server().await;
     let (ws, _) = EngineWs::open(server.address(), PATH).await;
     (server, ws)
 }
 
-/// With the timers of the official suites.
+/// Starts a server with the short timers of the official suite.
 async fn server_with_suite_timers() -> ConformanceServer {
     ConformanceServer::start(Profile::Suite).await
 }
@@ -103,14 +106,14 @@ mod handshake {
         }
     }
 
-    /// The exact bodies of a 400.
+    /// Exact bodies of the 400 responses.
     const BAD_VERSION: &str = r#"{"code":5,"message":"Unsupported protocol version"}"#;
     const UNKNOWN_TRANSPORT: &str = r#"{"code":0,"message":"Transport unknown"}"#;
     const BAD_METHOD: &str = r#"{"code":2,"message":"Bad handshake method"}"#;
     const BAD_REQUEST: &str = r#"{"code":3,"message":"Bad request"}"#;
     const UNKNOWN_SESSION: &str = r#"{"code":1,"message":"Session ID unknown"}"#;
 
-    /// Method, query, and the answer's body.
+    /// Method, query and expected response body.
     const REJECTED_REQUESTS: [(&str, &str, &str); 12] = [
         ("GET", "transport=polling", BAD_VERSION),
         ("GET", "EIO=abc&transport=polling", BAD_VERSION),
@@ -165,7 +168,7 @@ mod handshake {
                 .request("GET", &format!("{PATH}?{query}"), &headers, b"")
                 .await;
             if is_reference() && message == "Unsupported protocol version" {
-                // The reference takes the WebSocket and closes it at once.
+                // The reference accepts the WebSocket and closes it immediately.
                 assert_eq!(response.status, 101, "{query}");
                 continue;
             }
@@ -264,7 +267,7 @@ mod messages {
         assert_eq!(got, sent);
     }
 
-    /// engine.io-client takes any number: `decodePayload` in its parser.
+    /// engine.io-client has no limit on packets per payload (see `decodePayload` in its parser).
     #[tokio::test]
     async fn poll_returns_all_packets_to_javascript_clients() {
         let server = server().await;
@@ -309,7 +312,8 @@ mod bad_packets {
         for packet in ["abc", "7", "4ok\u{1e}x", "\u{1e}", "2"] {
             let (polling, _) = EnginePolling::open(server.address(), PATH).await;
             let posted = polling.post(packet).await;
-            // Whether it is judged before or after the answer is open; the session ends.
+            // The packet may be validated before or after the POST is answered. Either way the
+            // session ends.
             assert!(matches!(posted.status, 200 | 400), "{packet:?}: {posted:?}");
             assert_eq!(polling.get().await.status, 400, "{packet:?}");
         }
@@ -356,8 +360,8 @@ mod polls {
     #[tokio::test]
     async fn cancelled_poll_ends_session() {
         let server = server().await;
-        // A client cannot see when its poll has reached the session, and one that is cancelled
-        // earlier ends nothing. So retry with a new session and a longer delay.
+        // A client cannot tell when its poll has reached the session, and cancelling earlier has no
+        // effect. Retry with a new session and a longer delay.
         let mut delay = Duration::from_millis(30);
         loop {
             let (polling, _) = EnginePolling::open(server.address(), PATH).await;
@@ -365,7 +369,7 @@ mod polls {
             tokio::time::sleep(delay).await;
             drop(waiting);
             tokio::time::sleep(delay).await;
-            // A GET alone would also be refused for overlapping with the first.
+            // Probe with a POST, since a GET would also be rejected for overlapping the first.
             if polling.post("4a").await.status == 400 {
                 assert_eq!(polling.get().await.status, 400);
                 break;
@@ -381,7 +385,7 @@ mod polls {
     #[tokio::test]
     async fn pending_poll_gets_noop_when_client_closes() {
         let server = server().await;
-        // A poll that arrives after the close is refused. Retry then, as above.
+        // A poll that arrives after the close is rejected. In that case retry with a longer delay.
         let mut delay = Duration::from_millis(30);
         loop {
             let (polling, _) = EnginePolling::open(server.address(), PATH).await;
@@ -488,7 +492,7 @@ mod close {
 
     #[tokio::test]
     async fn close_packet_ends_websocket() {
-        // The reference passes over it, and leaves the end to the heartbeat.
+        // The reference ignores the close packet and waits for the heartbeat to time out.
         if is_reference() {
             return;
         }
@@ -556,7 +560,7 @@ mod payload {
     async fn oversized_payload_closes_websocket_with_1009() {
         let (_server, mut ws) = server_with_websocket().await;
         ws.send_binary(vec![0; MAX_PAYLOAD + 1]).await;
-        // The close may be overtaken by the reset that unread bytes cause.
+        // The TCP reset caused by unread bytes may overtake the close frame.
         if let Some((code, _)) = ws.wait_for_close().await {
             assert_eq!(code, 1009);
         }

@@ -1,5 +1,5 @@
-//! The page with login of `docs/WEBSOCKET_API.md`, as it stands there, served by another web server, in a
-//! browser.
+//! Runs the login page example from `docs/WEBSOCKET_API.md` in a browser, served from a separate
+//! origin.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,8 +1,8 @@
-//! Programs that trade, and the exchange on which they are tried.
+//! Tests the mock exchange against third-party broker client libraries.
 
 use tidings_tests::{Script, cases, trader::Exchange};
 
-/// Runs a program of others at an exchange of its own.
+/// Runs a Python client script against a fresh mock exchange.
 async fn run_client_script(script: &str) {
     let exchange = Exchange::start(&["--rate", "1000"]).await;
     let script = Script::python(script);

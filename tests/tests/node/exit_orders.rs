@@ -1,4 +1,4 @@
-//! Orders that close a position, of which one ends the other, at each broker in its way.
+//! Tests for one-cancels-other exit orders (take-profit and stop-loss) at each broker.
 
 use std::time::{Duration, Instant};
 
@@ -7,10 +7,11 @@ use tidings_tests::{cases, trader::Trader};
 
 use super::{brokers::setup_broker, trader_orders::expect_fills};
 
-/// Interactive Brokers lists its orders once in five seconds, and says nothing at first.
+/// Timeout for order updates. IBKR lists orders only every five seconds, and returns an empty list
+/// at first.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Waits until an order is so.
+/// Polls `order` until it satisfies the predicate.
 async fn wait_until(trader: &Trader, order: &str, predicate: impl Fn(&Value) -> bool) {
     let (start, path) = (Instant::now(), format!("orders/{order}"));
     loop {
@@ -28,7 +29,7 @@ async fn wait_for_state(trader: &Trader, order: &str, state: &str) {
     wait_until(trader, order, |order| order["state"] == state).await;
 }
 
-/// Moves a stop, and waits until the broker has it so.
+/// Moves a stop to `price` and waits for the broker to confirm.
 async fn move_stop(trader: &Trader, stop: &str, price: u32) {
     trader.run_ok(&format!("order replace {stop} --stop {price}"));
     let price = json!(f64::from(price));
@@ -38,8 +39,8 @@ async fn move_stop(trader: &Trader, stop: &str, price: u32) {
     .await;
 }
 
-/// Held shares get a profit and a stop, and so does what is bought with both. Stops are moved, the program dies, and one
-/// exit ends the other.
+/// Attaches exits both to an existing position and to a new order, moves the stops, crashes the
+/// trader, and checks that filling one exit cancels the other.
 async fn assert_exits_cancel_each_other(broker: &str) {
     let (_node, exchange, mut trader, mut ann) = setup_broker(broker).await;
     trader.order("held", "buy 1 AAPL");

@@ -1,4 +1,4 @@
-//! What brokers charge, beside the trades that it is for.
+//! Tests for how broker fees are reported with trades.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use tidings_tests::{cases, eventually, trader::Trader};
 
 use crate::{brokers, trader_orders::expect_fills, trader_orders::setup_with_cash};
 
-/// The trades of ann's account.
+/// Returns the trade statement of ann's account.
 async fn trades(trader: &Trader) -> Value {
     trader.get("accounts/ann/trades").await
 }
 
-/// The same once all fees are known.
+/// Waits until all fees are known, then returns the trade statement.
 async fn trades_with_fees(trader: &Trader) -> Value {
     eventually("all fees are known", async || {
         trades(trader).await["fee"].is_number()
@@ -27,7 +27,7 @@ fn number(value: &Value) -> f64 {
         .unwrap_or_else(|| panic!("no number: {value}"))
 }
 
-/// The sum of a field of all trades.
+/// Sums the field `name` over all trades.
 fn sum(statement: &Value, name: &str) -> f64 {
     let trades = statement["trades"].as_array().expect("a list");
     trades.iter().map(|trade| number(&trade[name])).sum()
@@ -37,7 +37,8 @@ fn columns(row: &str) -> Vec<&str> {
     row.split(',').collect()
 }
 
-/// Buys and sells two shares at a broker that tells the fee of each trade; both cost so much, from and to.
+/// Buys and sells two shares at a broker that reports per-trade fees, and checks that the total fee
+/// is in the given range.
 async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
     let (_node, exchange, mut trader, mut ann) = brokers::setup_broker(broker).await;
     trader.order("in", "buy 2 AAPL");
@@ -52,7 +53,7 @@ async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
         (&Value::Null, &Value::Null, &Value::Null),
         "nobody knows it yet: {statement}"
     );
-    // By then the broker was asked in vain.
+    // Wait until the trader has polled for fees once without a result.
     tokio::time::sleep(Duration::from_secs(6)).await;
     trader.order("out", "sell 2 AAPL");
     expect_fills(&mut ann, "out", 2.0).await;
@@ -70,7 +71,7 @@ async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
     );
     assert_eq!(statement["charges"], json!([]));
 
-    // The broker forgets them, and this program does not.
+    // Fees are persisted, so they survive a restart with the broker gone.
     drop(exchange);
     trader.kill_and_restart().await;
     assert_eq!(trades(&trader).await, statement);
@@ -85,14 +86,14 @@ async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
 }
 
 cases! {
-    /// A dollar for each order, and what authorities take for the sale.
+    /// One dollar per order, plus regulatory fees on the sale.
     ibkr_reports_commissions_after_the_trade:
         assert_per_trade_fees("ibkr", (1.99, 2.03)),
-    /// Only what authorities take for the sale.
+    /// Only regulatory fees on the sale.
     schwab_reports_fees_with_transactions: assert_per_trade_fees("schwab", (0.0, 0.02)),
 }
 
-/// It charges a day of trades, after its end.
+/// Alpaca charges fees once per trading day, after the day has ended.
 #[tokio::test]
 async fn alpaca_daily_fees_get_separate_rows() {
     let (_node, exchange, trader, mut ann) = setup_with_cash("100000").await;
@@ -122,7 +123,7 @@ async fn alpaca_daily_fees_get_separate_rows() {
     kinds.sort_by_key(|(kind, _)| *kind);
     assert_eq!(kinds, [("CAT", 0.01), ("REG", 0.01), ("TAF", 0.01)]);
     assert_eq!(charges[0]["date"], statement["trades"][0]["date"]);
-    // More may come for this day, and none of it is for one trade.
+    // More charges may follow for this day, and none belongs to a single trade.
     for value in [&statement["netProfit"], &statement["trades"][0]["fee"]] {
         assert_eq!(value, &Value::Null, "{statement}");
     }

@@ -1,4 +1,5 @@
-//! Every fill is found at the broker, with the broker's time, and profits without a cost basis are empty.
+//! Tests that every fill is fetched from the broker with its timestamp, and that profit is null
+//! without a cost basis.
 
 use serde_json::{Value, json};
 use tidings_tests::{eventually, trader::Trader};
@@ -10,7 +11,7 @@ async fn trades(trader: &Trader) -> Vec<Value> {
     statement["trades"].as_array().expect("a list").clone()
 }
 
-/// The orders are older than the broker's list of recent ones, and their fills take two pages.
+/// The orders are too old for the broker's recent-orders list, and their fills span two pages.
 #[tokio::test]
 async fn fills_missed_during_outage_arrive_once_oldest_first() {
     const ORDERS: usize = 120;

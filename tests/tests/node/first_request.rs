@@ -1,5 +1,5 @@
-//! The first request of a connection is decided before an HTTP server sees it; however it arrives,
-//! and whatever it asks for, a client cannot tell.
+//! Tests for the fast path that handles a connection's first request without hyper. Clients must
+//! see no difference, whatever the request is and however it is split.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn connect(node: &RunningNode) -> TcpStream {
     stream
 }
 
-/// Reads until all of these have come, in this order.
+/// Reads until all `parts` have arrived, in order.
 async fn expect_in_order(stream: &mut TcpStream, parts: &[&str]) -> String {
     let mut text = String::new();
     let has_all_parts = |text: &str| {
@@ -53,7 +53,7 @@ async fn expect_in_order(stream: &mut TcpStream, parts: &[&str]) -> String {
     text
 }
 
-/// A short text frame of a client, masked with nothing.
+/// Encodes a short client text frame with an all-zero mask.
 fn frame(text: &str) -> Vec<u8> {
     let mut frame = vec![0x81, 0x80 | text.len() as u8, 0, 0, 0, 0];
     frame.extend_from_slice(text.as_bytes());
@@ -83,7 +83,7 @@ async fn frames_may_be_pipelined_after_request() {
     let mut bytes = format!("{UPGRADE_REQUEST}\r\n").into_bytes();
     bytes.extend(frame("3"));
     bytes.extend(frame("40"));
-    // The last frame comes in two parts, the first of them with the request.
+    // Split the last frame, sending its first part with the request.
     let split = bytes.len() - 3;
     stream.write_all(&bytes[..split]).await.expect("it reads");
     tokio::time::sleep(Duration::from_millis(30)).await;
@@ -113,7 +113,7 @@ async fn other_requests_fall_back_to_http_server() {
         .await
         .expect("it reads");
     expect_in_order(&mut stream, &["HTTP/1.1 200 ", "\r\n\r\n", "}"]).await;
-    // The same connection may still become a WebSocket, by way of the HTTP server.
+    // The connection can still be upgraded afterwards, through hyper.
     stream
         .write_all(format!("{UPGRADE_REQUEST}\r\n").as_bytes())
         .await
@@ -122,7 +122,7 @@ async fn other_requests_fall_back_to_http_server() {
     drop(node);
 }
 
-/// A stream goes to the shard that has the fewest, and so not to that of the session it is for.
+/// A new TCP connection goes to the least loaded shard, which is not the one that owns the session.
 #[tokio::test]
 async fn upgrade_reaches_session_on_another_shard() {
     let node = Node::new()
@@ -132,7 +132,7 @@ async fn upgrade_reaches_session_on_another_shard() {
         .await;
     let (first, mut one) = upgraded_session(&node).await;
     let (second, mut other) = upgraded_session(&node).await;
-    // An id begins with its place: node and shard.
+    // A session id starts with its node and shard.
     assert_ne!(first.sid()[..8], second.sid()[..8], "both ways were tried");
     node.emit(json!({"broadcast": true, "event": "e"})).await;
     for stream in [&mut one, &mut other] {
@@ -140,7 +140,7 @@ async fn upgrade_reaches_session_on_another_shard() {
     }
 }
 
-/// A session that began by polling, and the WebSocket that it has now.
+/// Opens a polling session and upgrades it to a WebSocket.
 async fn upgraded_session(node: &RunningNode) -> (EnginePolling, TcpStream) {
     let (session, _) = EnginePolling::open(node.public(), "/socket.io/").await;
     let mut stream = connect(node).await;
@@ -157,8 +157,8 @@ async fn upgraded_session(node: &RunningNode) -> (EnginePolling, TcpStream) {
     (session, stream)
 }
 
-/// What was asked before a close is answered before it or not at all: a browser takes a frame after
-/// the close for an error.
+/// An ack must be sent before the close frame or not at all. Browsers treat a frame after the close
+/// as an error.
 #[tokio::test]
 async fn no_ack_is_sent_after_close_frame() {
     let (_node, mut stream) = open().await;
@@ -172,7 +172,7 @@ async fn no_ack_is_sent_after_close_frame() {
     assert_clean_close(&mut stream, event).await;
 }
 
-/// What waits for the next poll while a client changes over must not come behind the close, either.
+/// Packets queued for the next poll during an upgrade must not follow the close frame either.
 #[tokio::test]
 async fn close_during_upgrade_is_clean() {
     let (node, mut stream) = open().await;
@@ -189,7 +189,7 @@ async fn close_during_upgrade_is_clean() {
     assert_clean_close(&mut stream, frame("5")).await;
 }
 
-/// As a page does that is left while it changes over.
+/// Simulates a page that is closed during its upgrade.
 #[tokio::test]
 async fn close_during_probe_is_clean() {
     let (node, mut stream) = open().await;
@@ -205,9 +205,10 @@ async fn close_during_probe_is_clean() {
     assert_clean_close(&mut stream, frame("2probe")).await;
 }
 
-/// Sends packets with a close right behind them: the server's is the last that comes.
+/// Sends `packets` followed by a close frame, and asserts that nothing follows the server's close
+/// frame.
 async fn assert_clean_close(stream: &mut TcpStream, mut packets: Vec<u8>) {
-    // A close frame without a reason, masked with nothing.
+    // A close frame with no reason and an all-zero mask.
     packets.extend([0x88, 0x80, 0, 0, 0, 0]);
     stream.write_all(&packets).await.expect("it reads");
     let mut rest = Vec::new();
@@ -219,7 +220,8 @@ async fn assert_clean_close(stream: &mut TcpStream, mut packets: Vec<u8>) {
     assert!(after.is_empty(), "after the close came {after:?}");
 }
 
-/// Simple clients say all that they have to say at once. Whom nothing has to be kept for is in by then.
+/// Simple clients send CONNECT and their first event together. Without recovery, the CONNECT is
+/// accepted before the event is handled.
 #[tokio::test]
 async fn event_may_be_pipelined_after_connect() {
     let (_node, mut stream) = open().await;

@@ -1,4 +1,4 @@
-//! A flood is joined on its way; nobody's events change order, get lost or come twice for it.
+//! Tests that coalescing a flood of emits never reorders, loses or duplicates events.
 
 use serde_json::{Value, json};
 use tidings_tests::node::API_KEY;
@@ -8,7 +8,6 @@ const LIVE_CHANNELS: &str =
     "[channels.news]\nrooms = [\"news\"]\n[channels.sport]\nrooms = [\"sport\"]\n";
 const RECOVERABLE_CHANNELS: &str = "[channels.kept]\nrooms = [\"kept\"]\nclass = \"recoverable\"\n";
 
-/// Emits of one flood.
 const FLOOD_EVENTS: usize = 4000;
 
 async fn connect_subscribed(node: &RunningNode, user: &str, channels: &[&str]) -> SioClient {
@@ -19,7 +18,7 @@ async fn connect_subscribed(node: &RunningNode, user: &str, channels: &[&str]) -
     client
 }
 
-/// Sends all lines as one stream, which the node takes as fast as it can.
+/// Sends all `lines` in one streaming request, so that the node processes them at full speed.
 async fn emit_stream(node: &RunningNode, lines: Vec<Value>) {
     let body: String = lines.iter().map(|line| format!("{line}\n")).collect();
     let path = "/api/v1/emit/stream";
@@ -33,7 +32,7 @@ fn emit(room: &str, args: Value) -> Value {
     json!({"room": room, "event": "e", "args": args})
 }
 
-/// The numbers of so many events.
+/// Receives `count` events and returns their first arguments.
 async fn numbers(client: &mut SioClient, count: usize) -> Vec<u64> {
     let mut numbers = Vec::new();
     while numbers.len() < count {
@@ -49,7 +48,7 @@ async fn flood_is_delivered_once_and_in_order() {
     let mut one = connect_subscribed(&node, "one", &["news"]).await;
     let mut both = connect_subscribed(&node, "both", &["news", "sport"]).await;
     let polling = PollingClient::connect_subscribed(&node, "polling", "news").await;
-    // Long runs for one room, then single events that change rooms.
+    // Start with a long run to one room, then alternate between rooms.
     let room = |n: usize| {
         if n < FLOOD_EVENTS / 2 || n.is_multiple_of(3) {
             "news"
@@ -75,8 +74,8 @@ async fn flood_is_delivered_once_and_in_order() {
     );
 }
 
-/// A client with a `pid` takes an event's last string for its offset; joined or not, it must not
-/// find one there.
+/// A client with a `pid` treats a trailing string argument as its offset, so live events get a
+/// trailing `null`, coalesced or not.
 #[tokio::test]
 async fn trailing_string_is_padded_for_recoverable_clients() {
     let node = Node::new()
@@ -108,7 +107,8 @@ async fn trailing_string_is_padded_for_recoverable_clients() {
     assert_eq!(with.offset(), None);
 }
 
-/// A turn of the shard may bring more than an outbox holds. Who reads is no slow reader for it.
+/// One shard turn can produce more than an outbox holds. That must not mark an active reader as
+/// slow.
 #[tokio::test]
 async fn flood_of_large_events_does_not_close_active_readers() {
     let node = Node::new()
@@ -137,8 +137,8 @@ async fn flood_of_large_events_does_not_close_active_readers() {
     assert_eq!(second, all);
 }
 
-/// What stands behind an emit in the mailbox takes place behind it: the emit was answered before the
-/// leave was asked for.
+/// The shard handles its mailbox in order, and the emit was accepted before the leave was
+/// requested.
 #[tokio::test]
 async fn emit_before_leave_is_delivered() {
     let node = Node::new()
@@ -154,13 +154,14 @@ async fn emit_before_leave_is_delivered() {
             .api("POST", "/api/v1/rooms/news/leave", leave.clone())
             .await;
         assert!(status < 300, "{status} {response}");
-        // The acknowledgement's flush begins a rest, in which the next two commands gather.
+        // Flushing this ack starts a cooldown, during which the next emit and leave queue up
+        // together.
         client.subscribe("news", json!({})).await;
         assert_eq!(client.expect("e").await.args[0], n);
     }
 }
 
-/// A client over long polling.
+/// A minimal Socket.IO client over HTTP long polling.
 struct PollingClient(EnginePolling);
 
 impl PollingClient {

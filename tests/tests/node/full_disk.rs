@@ -1,5 +1,5 @@
-//! A disk that is full for a while. Events for recoverable rooms are repeated until they are kept;
-//! whoever had one by another room does not get it again.
+//! Tests with a temporarily full disk. Emits to recoverable rooms are retried until they are
+//! persisted, and members of the emit's other rooms must not get duplicates.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -25,15 +25,15 @@ rooms = ['kept', 'other:kept']
 class = 'recoverable'
 ";
 
-/// The store's folder is a disk of its own, which only the node sees.
+/// Shell wrapper that mounts a small tmpfs on the store directory, visible only to the node.
 const MOUNT_SMALL_DISK: &str =
     "mkdir -p data/store && mount -t tmpfs -o size=100m none data/store &&
                           exec \"$0\" \"$@\"";
 
-/// Below so much free room nothing is written.
+/// Minimum free space below which the store stops writing.
 const DISK_RESERVE_BYTES: u64 = 64 << 20;
 
-/// A node with its store on a small disk, and listeners of a live, a conflated and a recoverable
+/// A node whose disk is full, with one subscriber each in a live, a conflated and a recoverable
 /// room.
 struct FullDiskFixture {
     node: RunningNode,
@@ -67,7 +67,7 @@ impl FullDiskFixture {
         fixture
     }
 
-    /// What fills the disk, as this process can reach it.
+    /// Returns the path of the filler file as seen from outside the node's mount namespace.
     fn filler_path(&self) -> PathBuf {
         let store = self.node.data_dir().join("store/filler");
         let store = store.strip_prefix("/").expect("it is absolute");
@@ -83,7 +83,7 @@ impl FullDiskFixture {
         fs::remove_file(self.filler_path()).expect("it was written");
     }
 
-    /// Each listener has an event once.
+    /// Asserts that each subscriber receives `event` exactly once.
     async fn expect_once_each(mut self, event: &str) {
         for client in [&mut self.live, &mut self.conflated, &mut self.recoverable] {
             client.expect(event).await;
@@ -149,7 +149,8 @@ async fn redis_emit_is_delivered_once() {
     fixture.expect_once_each("e").await;
 }
 
-/// The password is due within ten seconds. The event is tried for four, and so beyond them.
+/// AUTH must arrive within ten seconds. Sent this late, the four seconds of publish retries run
+/// past that deadline.
 #[tokio::test]
 async fn redis_emit_after_late_auth_gets_reply() {
     let address = port::address();
@@ -205,6 +206,6 @@ async fn full_disk_does_not_block_live_events() {
         assert_eq!(fixture.live.expect("e").await.args[0], json!(n));
     }
     fixture.recoverable.assert_silent_for(SILENCE_PERIOD).await;
-    // Else it could not end well.
+    // Free the disk, so that the node can shut down cleanly.
     fixture.free_disk();
 }

@@ -1,4 +1,5 @@
-//! Halts of one account and of all, and requests whose fields would be ignored.
+//! Tests for per-account and global trading halts, and for rejecting request fields that would be
+//! ignored.
 
 use serde_json::{Value, json};
 use tidings_tests::trader::Trader;

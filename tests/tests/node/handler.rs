@@ -1,5 +1,5 @@
-//! The daemon as a library with a handler of one's own: what one that panics costs, and how what it
-//! leaves to the control plane waits.
+//! Tests that embed the daemon as a library with a custom `Handler`: panic isolation, and queueing
+//! of work deferred to the control plane.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -22,20 +22,20 @@ use tidings_tests::sio::Connector;
 use tidings_tests::{EngineWs, SioClient, eventually};
 use tokio::sync::watch;
 
-/// More than the control plane has under way and in its queue.
+/// Number of deferred jobs, chosen to exceed the control plane's in-flight and queue capacity.
 const FLOOD_JOBS: usize = 6000;
 
-/// The room of those whose answers settle.
+/// Room whose emits are buffered while deferred work is pending.
 const BUFFERED_ROOM: &str = "settled";
 
-/// Echoes, unless an event's name tells it to panic, or to answer later.
+/// A handler that echoes events, unless the event's name tells it to panic or to defer the ack.
 #[derive(Default)]
 struct ScriptedHandler {
-    /// How long it takes to let a client in.
+    /// Time that `connect` takes to admit a client.
     admission_delay: Duration,
-    /// The CONNECT payloads that it was asked about.
+    /// CONNECT payloads received so far.
     connect_payloads: Mutex<Vec<String>>,
-    /// True when it is time for the answers that are to come later.
+    /// Deferred acks wait until this is set to `true`.
     gate: watch::Sender<bool>,
 }
 
@@ -105,7 +105,6 @@ impl Handler for ScriptedHandler {
     }
 }
 
-/// No routes of its own.
 struct NoRoutes;
 
 impl AppRoutes for NoRoutes {
@@ -118,12 +117,12 @@ impl AppRoutes for NoRoutes {
     }
 }
 
-/// A node that obeys.
+/// An in-process gateway that runs a `ScriptedHandler`.
 struct EmbeddedNode {
     handler: Arc<ScriptedHandler>,
     gateway: Gateway,
     address: String,
-    /// Goes after the node that uses it.
+    /// Declared last, so that it is dropped after the gateway.
     _dir: TempDir,
 }
 
@@ -166,14 +165,14 @@ impl EmbeddedNode {
         connected.unwrap_or_else(|failure| panic!("it connects: {failure:?}"))
     }
 
-    /// A connection, and the place that its id begins with: node and shard.
+    /// Opens a connection. Also returns the prefix of its id, which encodes node and shard.
     async fn open(&self) -> (EngineWs, String) {
         let (client, handshake) = EngineWs::open(&self.address, "/socket.io/").await;
         let id = handshake["sid"].as_str().expect("an id");
         (client, id[..8].to_owned())
     }
 
-    /// The same, joined under a name.
+    /// Like `open`, but also sends a CONNECT with `name` in its payload.
     async fn connect_as(&self, name: &str) -> (EngineWs, String) {
         let (mut client, shard_prefix) = self.open().await;
         client.send(format!("40{{\"name\":\"{name}\"}}")).await;
@@ -190,7 +189,7 @@ impl EmbeddedNode {
     }
 }
 
-/// Asks for answers that are to come later; returns when the shard has taken in all of it.
+/// Sends events whose acks are deferred, and returns once the shard has processed them all.
 async fn request_deferred_acks(client: &mut EngineWs, ids: Range<usize>) {
     for id in ids {
         client.send(format!("42{id}[\"later\"]")).await;
@@ -198,7 +197,7 @@ async fn request_deferred_acks(client: &mut EngineWs, ids: Range<usize>) {
     client.assert_reply("420[\"echo\"]", "430[]").await;
 }
 
-/// Waits for these answers, in any order.
+/// Waits for the acks with these ids, in any order.
 async fn expect_acks(client: &mut EngineWs, ids: Range<usize>) {
     let mut pending: std::collections::HashSet<_> = ids.map(|id| format!("43{id}[]")).collect();
     while !pending.is_empty() {
@@ -223,7 +222,7 @@ async fn handler_panic_closes_only_its_connection() {
     embedded.shut_down().await;
 }
 
-/// The time to connect is the client's only until it has asked.
+/// The connect timeout stops once the client has sent CONNECT.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_admission_does_not_trigger_connect_timeout() {
     let slow = ScriptedHandler {
@@ -240,7 +239,7 @@ async fn slow_admission_does_not_trigger_connect_timeout() {
     embedded.shut_down().await;
 }
 
-/// A shard asks again by itself whether the control plane has room.
+/// A shard retries on its own when the control plane's queue was full.
 #[tokio::test(flavor = "multi_thread")]
 async fn deferred_work_runs_promptly_after_queue_drains() {
     let embedded =
@@ -259,7 +258,7 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
         expect_acks(&mut waiting, 1..2).await;
         total_delay += start.elapsed();
     }
-    // The chores of once a second would find it, too.
+    // The once-a-second housekeeping would also retry, so require a much shorter delay.
     assert!(
         total_delay < Duration::from_millis(500),
         "{total_delay:?} behind all others"
@@ -286,7 +285,7 @@ async fn handler_is_not_called_for_disconnected_client() {
     embedded.set_gate(true);
     assert!(patient.text_skipping_pings().await.starts_with("40{"));
     let handler = embedded.handler.clone();
-    // All that was left to the control plane is done then.
+    // Draining waits for all control plane jobs to finish.
     embedded.shut_down().await;
     assert_eq!(
         handler.connect_payloads(),
@@ -294,8 +293,7 @@ async fn handler_is_not_called_for_disconnected_client() {
     );
 }
 
-/// What happens to a room comes after the outcome of work that is about the room; all else does not
-/// wait for it.
+/// Emits to the room are delivered after the ack of the deferred work. Other emits do not wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn room_emits_are_buffered_until_deferred_work_completes() {
     let embedded = EmbeddedNode::new(ScriptedHandler::default(), |_| {}).await;

@@ -1,4 +1,5 @@
-//! Hooks: an application that is told of clients by requests, and answers their events.
+//! Tests for hooks: HTTP callbacks that notify an application of clients and let it handle their
+//! events.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use tokio::time::sleep;
 const CHANNELS: &str = "[channels.news]\nrooms = ['news']\n[channels.orders]\n
                         rooms = ['orders:{user}']\nclass = 'recoverable'\n";
 
-/// A node that tells the server of these events, with a channel of news.
+/// Starts a node that sends `events` to the hook server and has the channels in `CHANNELS`.
 async fn node(server: &HookServer, events: &[&str]) -> RunningNode {
     let tables = server.config_toml(events) + CHANNELS;
     let node = Node::new().config("limits.events_per_minute_per_user", 0);
@@ -45,7 +46,7 @@ async fn hook_actions_run_before_ack() {
         .emit_with_ack("order:place", json!([{"symbol": "AAPL"}, 1.5]))
         .await;
     assert_eq!(ack, [json!({"placed": "AAPL"}), json!(2)]);
-    // They came before the answer.
+    // The emits arrived before the ack.
     assert_eq!(ann.expect("placed").await.args[0], "ann");
     assert_eq!(ann.expect("yours").await.args[0], 1);
 
@@ -64,7 +65,7 @@ async fn hook_actions_run_before_ack() {
         error_code(&ann.call("other", json!({})).await),
         "unknown_event"
     );
-    // What only the node says cannot be said by a client.
+    // Clients cannot send events that are reserved for the node.
     let ack = ann.call("snapshot:news", json!({})).await;
     assert_eq!(error_code(&ack), "unknown_event");
 
@@ -151,7 +152,7 @@ async fn hook_authorizes_subscriptions_and_supplies_snapshots() {
     ann.expect("headline").await;
     eve.assert_silent_for(Duration::from_millis(200)).await;
     assert_eq!(ann.call("unsubscribe:news", json!({})).await["ok"], true);
-    // Without a snapshot to give, there is none.
+    // The hook returns no snapshot for this channel.
     let ack = ann.call("subscribe:orders", json!({})).await;
     assert_eq!(ack["snapshot"], Value::Null);
     server.fail_next(500, 1);
@@ -352,7 +353,7 @@ async fn unsubscribe_cancels_pending_subscription() {
 #[tokio::test]
 async fn malformed_result_does_not_fail_other_events() {
     let server = HookServer::start(|event| match event["args"][0].as_str() {
-        // As if it were not JSON.
+        // A malformed result, which is handled like invalid JSON.
         Some("bad") => json!({"ack": "no list"}),
         _ => json!({"ack": [event["args"][0]]}),
     });
@@ -403,19 +404,19 @@ async fn disconnect_is_reported_after_crash_unless_client_recovers() {
         "he could come back"
     );
 
-    // Two that the node does not see go, of whom one comes back.
+    // Two clients are connected during the crash, and one of them recovers.
     let cleo = node.connect_new_session("cleo").await;
     let cleo_sid = cleo.sid().to_owned();
     server.wait_for_events("connect", 4).await;
     node.kill9();
     let recovery = ann.drop_connection();
-    // The application is at another URL from now on.
+    // The hook's URL changes across the restart.
     let tables = server.config_toml(&["connect", "disconnect"]);
     node.replace_tables(&(CHANNELS.to_owned() + &tables.replace("/hook", "/moved")));
     node.start_again().await;
     let ann = node.reconnect(&session, &recovery).await;
     assert!(ann.recovered() && ann.sid() == sid);
-    // The first time it is not heard.
+    // Fail the first delivery to force a retry.
     server.fail_next(500, 1);
     server.wait_for_events("disconnect", 2).await;
     let disconnects = server.wait_for_events("disconnect", 3).await;
@@ -471,7 +472,7 @@ async fn secret_in_hook_url_is_redacted() {
 #[tokio::test]
 async fn connect_storm_succeeds_with_slow_hook() {
     let server = HookServer::start(|_| Value::Null).await;
-    // One after the other, so that a full request would take much longer than it may.
+    // The server handles events sequentially, so a full batch would exceed the request timeout.
     server.set_per_event_delay(Duration::from_millis(40));
     let tables = server.config_toml(&["connect"]);
     let node = Node::new().config("auth.mode", "none").tables(&tables);
@@ -538,7 +539,7 @@ async fn hook_failure_during_upgrade_closes_websocket() {
     ws.send("2probe").await;
     assert_eq!(ws.text().await, "3probe");
     assert_eq!(polling.poll().await, ["6"]);
-    // A browser's client has stopped polling, and would not notice that this one ends.
+    // A browser client has stopped polling by now and would not notice the polling session ending.
     ws.assert_silent_for(Duration::from_millis(1500)).await;
     ws.send("5").await;
     ws.wait_for_close().await;

@@ -1,4 +1,4 @@
-//! Limits: events per user, connections per address, subscriptions per user, logins.
+//! Tests for limits on events per user, connections per address, subscriptions per user and logins.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ mod connections {
     const LIMIT_SETTING: &str = "limits.connections_per_minute_per_ip";
     const POLLING_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
-    /// The status of a handshake that says where it is from.
+    /// Returns the status of a handshake that claims a client address in `header`.
     async fn handshake_status(node: &RunningNode, header: &str, from: &str) -> u16 {
         let headers = [(header, from)];
         let response = RawHttp::once(node.public(), "GET", POLLING_PATH, &headers, b"").await;
@@ -91,7 +91,7 @@ mod connections {
 
     #[tokio::test]
     async fn server_side_failures_are_not_counted() {
-        // There is no server that could let anybody in.
+        // No server is linked, so every CONNECT times out.
         let linked = "[[namespaces]]\nname = '/'\nlinked = true\n";
         let node = Node::new()
             .config(LIMIT_SETTING, 2)
@@ -175,8 +175,8 @@ mod connections {
         }
     }
 
-    /// Whoever lost a connection may come back to it while the address's window is full; it is no
-    /// way in for others.
+    /// A client that lost its connection may recover even when its address is rate limited. New
+    /// clients cannot use that allowance.
     #[tokio::test]
     async fn lost_connection_recovers_despite_rate_limit() {
         let node = Node::new().config(LIMIT_SETTING, 2).start().await;
@@ -185,7 +185,7 @@ mod connections {
         alice.subscribe("trades", Value::Null).await;
         let open = async || RawHttp::get(node.public(), POLLING_PATH).await.status;
         assert_eq!((open().await, open().await), (200, 429));
-        // Only the loss of a connection that has lived a while counts as one.
+        // Only a connection that has lived for a while earns a reconnect allowance.
         tokio::time::sleep(Duration::from_secs(4)).await;
         let recovery = alice.drop_connection();
         wait_for_disconnect(&node).await;
@@ -194,7 +194,7 @@ mod connections {
         tokio::time::sleep(Duration::from_secs(4)).await;
         alice.drop_connection();
         wait_for_disconnect(&node).await;
-        // The place of the lost connection is free again, but not for a new one.
+        // The allowance admits the handshake, but a CONNECT that does not recover is closed.
         let page = node.client().header("Origin", &node.public_url());
         let mut engine = page.open_engine().await.expect("it is let in to recover");
         engine.send(format!("40{}", session.auth())).await;
@@ -205,7 +205,7 @@ mod connections {
         assert_eq!(open().await, 429);
     }
 
-    /// A page that polls learns why it was closed, though it was away just then.
+    /// A polling client learns why it was closed even if it had no poll pending at the time.
     #[tokio::test]
     async fn new_polling_client_cannot_use_reconnect_allowance() {
         let node = Node::new().config(LIMIT_SETTING, 1).start().await;
@@ -234,7 +234,7 @@ mod connections {
         assert_eq!(RawHttp::get(node.public(), &target).await.status, 400);
     }
 
-    /// Ten people of one office, as many as may connect within a minute.
+    /// Ten clients share one address and use up its limit for the minute.
     #[tokio::test]
     async fn clients_recover_after_restart_despite_rate_limit() {
         for kill in [false, true] {
@@ -245,7 +245,7 @@ mod connections {
                 let client = node.connect(&session).await;
                 office.push((session, client));
             }
-            // The next run is told of them while they are here.
+            // Wait until the connections are persisted for the next run.
             tokio::time::sleep(Duration::from_secs(2)).await;
             match kill {
                 true => {
@@ -258,7 +258,7 @@ mod connections {
                 let client = node.reconnect(&session, &client.recovery()).await;
                 assert!(client.recovered());
             }
-            // Strangers get no further than to be asked who they are.
+            // A new client completes the handshake, but is closed at CONNECT.
             let mut stranger = node.client().open_engine().await.expect("it opens");
             stranger
                 .send(format!("40{}", node.session("new").await.auth()))

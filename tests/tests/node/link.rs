@@ -1,4 +1,4 @@
-//! Socket.IO servers that are linked to a node, by the package as it is installed.
+//! Tests for linked Socket.IO servers, using the installed npm package.
 
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
@@ -14,7 +14,8 @@ use tokio::{
 };
 use tokio_tungstenite::tungstenite::{Message, client::IntoClientRequest};
 
-/// Its main namespace, and those that are made as clients come, are linked; `/news` needs no server.
+/// Links the main namespace and the dynamic `/room-*` namespaces. `/news` is served by the node
+/// alone.
 const LINKED_CONFIG: &str = "
 [[namespaces]]
 name = '/'
@@ -39,7 +40,7 @@ fn node() -> Node {
         .config("auth.mode", "backend")
 }
 
-/// A server named so, linked to these nodes.
+/// Starts a server called `name` and waits until it is linked to the nodes at `urls`.
 async fn server(name: &str, urls: &str) -> RunningScript {
     let script = Script::node("link/server.mjs").arg(name).arg(urls);
     let mut server = script.env("TIDINGS_API_KEY", API_KEY).start();
@@ -47,7 +48,7 @@ async fn server(name: &str, urls: &str) -> RunningScript {
     server
 }
 
-/// A client that counts, and has begun.
+/// Starts a client that exchanges numbered events, and waits until it is running.
 async fn start_counting_client(node: &RunningNode) -> RunningScript {
     let url = node.public_url();
     let mut client = Script::node("link/counts.mjs").args([&url, "ann"]).start();
@@ -59,14 +60,14 @@ async fn open(node: &RunningNode) -> EngineWs {
     EngineWs::open(node.public(), "/socket.io/").await.0
 }
 
-/// The next packet, which begins so.
+/// Returns the next packet, asserting that it begins with `start`.
 async fn expect_packet(client: &mut EngineWs, start: &str) -> String {
     let packet = client.text_skipping_pings().await;
     assert!(packet.starts_with(start), "{packet} instead of {start}");
     packet
 }
 
-/// A client in the main namespace.
+/// Connects a client to the main namespace.
 async fn connect_client(node: &RunningNode) -> EngineWs {
     let mut client = open(node).await;
     client.send("40").await;
@@ -74,13 +75,14 @@ async fn connect_client(node: &RunningNode) -> EngineWs {
     client
 }
 
-/// Runs a script with the node's key and these arguments.
+/// Runs a JavaScript file with `args` and the node's API key.
 async fn run_script(file: &str, args: &[&str]) {
     let script = Script::node(file).args(args.iter().copied());
     script.env("TIDINGS_API_KEY", API_KEY).run().await;
 }
 
-/// What it saw: events that were missing, that came again, and how often it was disconnected.
+/// Stops the counting client. Returns its counts of missing events, duplicate events and
+/// disconnects.
 async fn stop_and_get_counts(client: &mut RunningScript) -> (u64, u64, u64) {
     client.send_line("stop").await;
     let line = client.wait_for_line("missing").await;
@@ -106,7 +108,7 @@ async fn failover_is_invisible_to_clients() {
     one.kill9();
     two.wait_for_line("connection ann true").await;
     sleep(Duration::from_millis(300)).await;
-    // As a process manager ends it.
+    // Stop it with SIGTERM, as a process manager would.
     two.terminate();
     sleep(Duration::from_millis(300)).await;
     let mut three = server("three", &url).await;
@@ -129,7 +131,7 @@ async fn closing_server_hands_over_clients() {
     one.wait_for_line("closed").await;
     one.wait_for_success().await;
     two.wait_for_line("connection ann true").await;
-    // What it had dealt with is not said again.
+    // Events that the first server handled are not redelivered.
     assert_eq!(stop_and_get_counts(&mut client).await, (0, 0, 0));
 }
 
@@ -141,7 +143,7 @@ async fn server_emits_keep_their_order() {
     let mut client = connect_client(&node).await;
     client.send("42[\"in turn\",99]").await;
     for n in 0..99 {
-        // Clients that may recover get an offset behind the argument.
+        // Recoverable clients get an offset after the argument.
         let packet = expect_packet(&mut client, &format!("42[\"turn\",{n}")).await;
         assert!(packet.contains(&format!(",{n},")) || packet.ends_with(&format!(",{n}]")));
     }
@@ -160,7 +162,7 @@ async fn servers_track_other_linked_servers() {
     expect_packet(&mut client, "431[[\"two\"]]").await;
     two.kill9();
     sleep(Duration::from_millis(300)).await;
-    // Nobody waits for the answer of one that is gone.
+    // The request must not wait for the dead server.
     client.send("422[\"other servers\"]").await;
     expect_packet(&mut client, "432[[]]").await;
 }
@@ -186,11 +188,12 @@ async fn clients_wait_for_server_then_are_closed_to_retry() {
     let started_at = Instant::now();
     let mut waiting = open(&node).await;
     waiting.send("40").await;
-    // A stream that merely ends is what every client comes back from.
+    // Closing without a close frame makes every client library reconnect.
     assert_eq!(waiting.wait_for_close().await, None);
     assert!(started_at.elapsed() >= Duration::from_secs(1));
 
-    // Who also uses what needs no server goes on there, and is let in once there is one.
+    // A client that also uses an unlinked namespace stays connected, and is admitted once a server
+    // links.
     let mut both = open(&node).await;
     let session = node.session("ann").await;
     both.send(&format!("40/news,{}", session.auth())).await;
@@ -206,7 +209,7 @@ async fn clients_wait_for_server_then_are_closed_to_retry() {
     expect_packet(&mut both, "40{\"sid\":").await;
 }
 
-/// A client that asks for a namespace, and what it is told.
+/// Sends a CONNECT packet on a new connection. Returns the connection and the reply.
 async fn try_connect(node: &RunningNode, connect: &str) -> (EngineWs, String) {
     let mut client = open(node).await;
     client.send(connect).await;
@@ -232,7 +235,7 @@ async fn unconfigured_node_hands_namespaces_to_linked_server() {
     }
 
     let one = server("one", &node.private_url()).await;
-    // It comes again, and finds the server.
+    // The existing client is closed, so that it reconnects to the linked server.
     own.wait_for_close().await;
     for (connect, expected) in [
         ("40", "40{"),
@@ -249,7 +252,7 @@ async fn unconfigured_node_hands_namespaces_to_linked_server() {
     client.send("421[\"echo\",1]").await;
     expect_packet(&mut client, "431[1]").await;
 
-    // A machine that starts anew has clients before it has the server.
+    // After a reboot, clients may connect before the server has linked.
     drop(one);
     node.restart().await;
     let mut early = open(&node).await;
@@ -322,7 +325,7 @@ async fn local_key_file_authorizes_only_linking() {
     let script = Script::node("link/server.mjs").args(["one", &node.private_url()]);
     let mut server = script.env("TIDINGS_API_KEY", &key).start();
     server.wait_for_line("linked").await;
-    // It is good for nothing else.
+    // The key has no other scope.
     let bearer = format!("Bearer {key}");
     let headers = [("Authorization", bearer.as_str())];
     let rooms = RawHttp::once(node.private(), "GET", "/api/v1/rooms", &headers, b"").await;
@@ -435,7 +438,7 @@ async fn proxied_clients_cannot_spoof_their_identity() {
     run_script_with_node("link/own-port.mjs").await;
 }
 
-/// Runs a script with the addresses of a node that lets the application pass clients on.
+/// Runs a script with the URLs of a node that trusts the application as a proxy.
 async fn run_script_with_node(name: &str) {
     let node = node().config("http.trusted_proxies", json!(["127.0.0.1", "::1"]));
     let node = node.start().await;
@@ -468,7 +471,8 @@ async fn clients_are_proxied_only_to_trusted_tls_node() {
     run_script("link/tls.mjs", &args.map(String::as_str)).await;
 }
 
-/// The first to be linked again knows of nobody yet, and one that ended meanwhile does not come back.
+/// After a node restart, the first server to relink knows no peers yet, and one that exited
+/// meanwhile never returns.
 #[tokio::test]
 async fn servers_do_not_wait_for_unlinked_peers() {
     let mut node = node().start().await;
@@ -480,7 +484,7 @@ async fn servers_do_not_wait_for_unlinked_peers() {
         assert_eq!(one.wait_for_line("sockets:").await, "0");
         others
     };
-    // They hear of each other in a moment.
+    // Wait until the servers have discovered each other.
     while others().await != "two" {}
     node.kill9();
     assert_eq!(others().await, "");
@@ -492,7 +496,7 @@ async fn servers_do_not_wait_for_unlinked_peers() {
     while others().await != "two" {}
 }
 
-/// All answers of the server, in order.
+/// Asserts that the acks for `count` echo events arrive in order.
 async fn expect_echoes(client: &mut EngineWs, count: usize) {
     for n in 0..count {
         expect_packet(client, &format!("43{n}[{n}")).await;
@@ -512,9 +516,9 @@ async fn rate_limit_applies_backpressure() {
     for n in 0..100 {
         client.send(&format!("42{n}[\"echo\",{n}]")).await;
     }
-    // Its pongs wait behind its events, and it is not given up for that.
+    // Backpressure also delays the client's pongs, which must not cause a ping timeout.
     expect_echoes(&mut client, 100).await;
-    // The first come at once, and a little more is allowed by then.
+    // The initial burst passes immediately, and the rest at the configured rate.
     assert!(
         started_at.elapsed() >= Duration::from_millis(3500),
         "{started_at:?}"
@@ -561,7 +565,7 @@ async fn busy_server_applies_backpressure() {
     sleep(Duration::from_millis(300)).await;
     let health = node.health().await;
     let waiting = health["backends"]["linked"][0]["waitingBytes"].as_u64();
-    // An eighth is for one client.
+    // One client may use an eighth of the queue.
     assert!((10_000..12_000).contains(&waiting.unwrap_or(0)), "{health}");
     expect_echoes(&mut client, 600).await;
 }
@@ -573,7 +577,7 @@ async fn large_event_burst_does_not_disconnect_client() {
     let polling = EnginePolling::open(node.public(), "/socket.io/").await.0;
     polling.send(&["40"]).await;
     while !polling.poll().await.iter().any(|it| it.starts_with("40{")) {}
-    // A page that was offline says all at once what it had kept.
+    // A page that was offline sends all of its buffered events at once.
     let events = vec!["42[\"leave\",\"all\"]"; 20_000];
     polling.send(&events).await;
     polling.send(&["421[\"echo\",1]"]).await;
@@ -585,7 +589,7 @@ async fn node_handles_channel_subscriptions_itself() {
     let node = node().start().await;
     let _server = server("one", &node.private_url()).await;
     let mut client = connect_client(&node).await;
-    // Nobody has to be asked for this one.
+    // The node handles this subscription without the linked server.
     client
         .send("4210[\"subscribe:quotes\",{\"symbol\":\"AAPL\"}]")
         .await;
@@ -631,7 +635,7 @@ async fn server_name_cannot_inject_log_lines() {
         let stream = stream.expect("the node listens");
         let linked = tokio_tungstenite::client_async(request, stream).await;
         let (mut link, _) = linked.expect("the key is good");
-        // [{ ready: { protocol: 1, id: "a", name: … } }]
+        // MessagePack for `[{ ready: { protocol: 1, id: "a", name: … } }]`.
         let head = b"\x91\x81\xa5ready\x83\xa8protocol\x01\xa2id\xa1a\xa4name\xd9";
         let ready = [
             &head[..],

@@ -1,4 +1,4 @@
-//! The end of a session closes its sockets within two seconds, and no others.
+//! Tests that ending a session closes its sockets, and only those, within two seconds.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tidings_tests::sio::SocketEnd;
 use tidings_tests::{Node, SILENCE_PERIOD, assert_within};
 
-/// What is promised.
+/// Documented maximum time from logout to disconnect.
 const MAX_LOGOUT_DELAY: Duration = Duration::from_secs(2);
 
 #[tokio::test]

@@ -1,6 +1,8 @@
-//! One node on real sockets with real clients, one module per behaviour.
+//! Behaviour tests of a single node, with real sockets and real clients. Each module covers one
+//! feature.
 //!
-//! All are one program, so that it is linked once and tests that wait leave the cores to others.
+//! They share one test binary, so that it is linked only once and idle tests leave the cores to
+//! others.
 
 mod accounts;
 mod acme;

@@ -1,5 +1,5 @@
-//! Metrics: they keep their names and explain themselves, alerts and dashboard name no others, and they
-//! count what they say. Logs hold no secrets.
+//! Tests for metrics: stable names, help texts, correct values, and their use in alerts and the
+//! dashboard. Also checks that logs contain no secrets.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -26,13 +26,15 @@ const STREAM_CONFIG: &str = "[[mongodb.streams]]\nname = \"s\"\ncollection = \"c
 const HOOK_CONFIG: &str = "[[hooks]]\nurl = \"http://127.0.0.1:1/\"\nevents = [\"e\"]\n\
                     secret = \"0123456789abcdef\"\n";
 
-/// What users' alerts and dashboards rely on: `name kind labels` of all families of both programs.
+/// Returns `name type labels` for every metric family of both programs, as pinned in `metrics.txt`.
+/// Users' alerts and dashboards depend on these.
 fn expected_families() -> BTreeSet<String> {
     let list = read("tests/golden/metrics.txt");
     list.lines().map(str::to_owned).collect()
 }
 
-/// The same of a page, on which each family says what it is.
+/// Parses a Prometheus page into `name type labels` entries, asserting that each family has a help
+/// text.
 fn families(text: &str) -> BTreeSet<String> {
     let families = text.split("# HELP ").skip(1).map(|family| {
         let (help, rest) = family.split_once("\n# TYPE ").expect("it has a kind");
@@ -48,8 +50,8 @@ fn families(text: &str) -> BTreeSet<String> {
     families.collect()
 }
 
-/// One of a cluster that shares a MongoDB and has its certificate from a CA, which need not be there: it
-/// has all that there are.
+/// Starts a node that exports every metric family, by enabling clustering, MongoDB, ACME, hooks and
+/// linked servers. MongoDB and the CA need not be reachable.
 async fn node_with_all_features() -> RunningNode {
     let key = new_key();
     let peer = cluster_node("b", &key).start().await;
@@ -116,7 +118,8 @@ fn every_alert_rule_passes_its_promtool_test() {
     let alerts = rules
         .lines()
         .filter_map(|it| it.trim().strip_prefix("- alert: "));
-    // The tool compares the whole text with that of the alert.
+    // `promtool` compares the full annotation text, so require a case with a summary for each
+    // alert.
     let texts = cases.split("alertname: ").skip(1);
     let texts = texts.filter(|it| it.contains("summary: "));
     let tested: BTreeSet<_> = texts.filter_map(|it| it.lines().next()).collect();
@@ -185,7 +188,7 @@ async fn emit_latency_is_recorded() {
     .await;
 }
 
-/// Small events, of which most is what each takes besides its bytes.
+/// Uses small events, whose size is dominated by per-event overhead.
 #[tokio::test]
 async fn history_usage_nears_limit_before_eviction() {
     const LIMIT: u64 = 64 << 10;

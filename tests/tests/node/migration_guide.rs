@@ -1,4 +1,4 @@
-//! The chat of `docs/moving.md`, with its files as they stand there, in a browser.
+//! Runs the chat example from `docs/moving.md` in a browser.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -14,16 +14,17 @@ use tokio::net::TcpStream;
 
 use super::docs::{block, root};
 
-/// A browser on a busy machine takes its time.
+/// Timeout for browser scripts, generous because the machine may be busy.
 pub(super) const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// A folder whose name has no point, as Express serves nothing from those that begin with one.
+/// Creates a temporary directory without a leading dot, since Express does not serve files from dot
+/// directories.
 fn home() -> TempDir {
     let dir = tempfile::Builder::new().prefix("chat").tempdir();
     dir.expect("a temporary folder can be made")
 }
 
-/// Starts the chat's application.
+/// Starts the chat server. Returns its process and port.
 async fn application(home: &TempDir, node: &RunningNode) -> (Process, u16) {
     let port = port::free();
     let write = |file: &str, text: &str| {
@@ -58,7 +59,7 @@ pub(super) async fn wait_for_port(port: u16) {
     .await;
 }
 
-/// Two people talk, each in a window.
+/// Runs a browser script in which two users chat from separate windows.
 async fn run_browser_chat(port: u16) {
     let url = format!("http://127.0.0.1:{port}/");
     Script::node("browser/chat.mjs")

@@ -1,4 +1,4 @@
-//! MongoDB beside a node, as an application shares it.
+//! Tests for a node that shares a MongoDB with an application.
 
 mod logout;
 mod migrate;

@@ -1,4 +1,4 @@
-//! Who is online, as an application learns it from the hooks `connect` and `disconnect`.
+//! Tests that an application can track who is online from the `connect` and `disconnect` hooks.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,7 +11,8 @@ async fn node(server: &HookServer) -> RunningNode {
     Node::new().tables(&tables).start().await
 }
 
-/// Those who are online, for an application that follows `docs/hooks.md`, or one that knows of no `others`.
+/// Replays the hook events to compute the online users, either as `docs/hooks.md` recommends or
+/// ignoring the `others` field.
 fn online(server: &HookServer, uses_others_field: bool) -> BTreeSet<String> {
     let mut online = BTreeSet::new();
     for event in server.events() {
@@ -82,7 +83,7 @@ async fn rejected_client_triggers_no_disconnect_hook() {
     eve.connect_error().await;
     let ann = node.session("ann").await;
     server.shutdown().await;
-    // The application never hears of this one.
+    // The hook server is down, so it never sees this connect.
     assert!(node.client().auth(ann.auth()).connect().await.is_err());
     server.listen().await;
     node.connect(&ann).await.disconnect().await;

@@ -1,4 +1,4 @@
-//! Which pages may connect: the same host and those listed; others not at all.
+//! Tests for origin checks and CORS: only the node's own origin and listed origins may connect.
 
 use serde_json::json;
 use tidings_tests::{Node, RawHttp, RunningNode};

@@ -1,14 +1,14 @@
-//! The commands of each page below `docs/`, in their order, on a machine of their own: with its own
-//! network, processes, `/etc` and `/var/lib`.
+//! Runs the shell commands of each page in `docs/` in order, in a sandbox with its own network,
+//! processes, `/etc` and `/var/lib`.
 //!
-//! A block of commands has `run=NAME` after its language, and stands where the page's script here says
-//! `@NAME`. If no test can run it, it has `needs=WHAT` instead.
+//! A command block has `run=NAME` after its language and replaces `@NAME` in the page's script
+//! below. A block that no test can run has `needs=WHAT` instead.
 
 use super::docs::{CodeBlock, block, blocks};
 use super::readme::Sandbox;
 
-/// The user and the folders that the package makes. What asks for a password gets one, and what a
-/// command shows only once is kept as `SHOWN`.
+/// Shell prelude that provides the user and directories of the installed package. It answers
+/// password prompts, and saves a newly created API key in `$SHOWN`.
 const MACHINE_SETUP: &str = r#"
 cp -a /etc etc
 mount --bind etc /etc
@@ -37,7 +37,7 @@ serves() {
 }
 "#;
 
-/// A page without a script here has no block that is run.
+/// Every shell block must either be run by a script in this file or be marked with `needs=`.
 #[test]
 fn every_command_is_run() {
     let scripts = include_str!("pages.rs");
@@ -54,7 +54,7 @@ fn every_command_is_run() {
     }
 }
 
-/// A test for each page: its name, the page, and the script.
+/// Defines one test per page from a test name, the page's path and its script.
 macro_rules! pages {
     ($($name:ident: $page:literal, $script:literal;)+) => {$(
         #[test]
@@ -218,7 +218,7 @@ END
     );
 }
 
-/// Runs a page's script.
+/// Replaces each `@NAME` in `script` with the page's block of that name, and runs the result.
 fn run_page_script(page: &str, script: &str) {
     let mut remaining = script.to_owned();
     let mut expanded = MACHINE_SETUP.to_owned();
@@ -237,7 +237,7 @@ fn run_page_script(page: &str, script: &str) {
     assert!(!output.contains("\"error\""), "{output}");
 }
 
-/// Has `$SHOWN` in place of what is cut short, such as `tk_…`.
+/// Replaces abbreviated values such as `tk_…` with `$SHOWN`.
 fn substitute_placeholders(text: &str) -> String {
     let mut parts: Vec<_> = text.split('…').collect();
     let last = parts.pop().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Who is in a room: told to its members, and to whoever asks.
+//! Tests for room presence: join and leave events, and the presence route.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn presence_reports_each_user_once_across_connections() {
     other.expect("presence:join").await;
     let here = other.expect("presence:here").await;
     assert_eq!(here.args[0]["users"], json!(["ann", "bob"]));
-    // A second page, and one that is loaded anew.
+    // A second connection and a page reload must not trigger join or leave events.
     let mut second = node.connect(&bob).await;
     second.call("subscribe:chat", room.clone()).await;
     second.expect("presence:here").await;

@@ -1,12 +1,12 @@
-//! Who a client is behind a proxy: by headers, and by the PROXY protocol as HAProxy's
-//! `doc/proxy-protocol.txt` has it.
+//! Tests for resolving the client address behind a proxy, from headers or from the PROXY protocol
+//! (HAProxy's `doc/proxy-protocol.txt`).
 
 use serde_json::json;
 use tidings_tests::{EngineWs, Node, RawHttp, RunningNode, raw_http::Response};
 
 const POLLING_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
-/// A node that trusts the test, and lets an address connect so often a minute.
+/// Returns a node that trusts loopback as a proxy and allows `connections` per minute per address.
 fn node(connections: u32) -> Node {
     Node::new()
         .config("http.trusted_proxies", json!(["127.0.0.1"]))
@@ -18,7 +18,8 @@ async fn handshake_status(node: &RunningNode, headers: &[(&str, &str)]) -> u16 {
     response.status
 }
 
-/// A proxy that writes one of the headers lets the client's own copy of the others through.
+/// A proxy that sets one address header typically passes the client's own copies of the others
+/// through.
 #[tokio::test]
 async fn client_cannot_spoof_address_with_conflicting_header() {
     let node = node(3).start().await;
@@ -32,11 +33,12 @@ async fn client_cannot_spoof_address_with_conflicting_header() {
             accepted += u32::from(handshake_status(&node, &[own, forged]).await == 200);
         }
     }
-    // They count as the proxy.
+    // Requests with conflicting headers count against the proxy's address.
     assert_eq!(accepted, 3);
     let log = node.log();
     assert_eq!(log.matches("http.client_ip_header").count(), 1, "{log}");
-    // What nginx writes most often: the address, and the way appended to what the client said.
+    // Typical nginx setup: `X-Real-IP`, plus the same address appended to the client's
+    // `X-Forwarded-For`.
     let forwarded_for = ("X-Forwarded-For", "198.51.100.1, 203.0.113.9");
     assert_eq!(handshake_status(&node, &[own, forwarded_for]).await, 200);
 }
@@ -58,7 +60,7 @@ async fn client_ip_header_is_configurable() {
     assert_eq!(from("203.0.113.1").await, 429);
 }
 
-/// A header of version 2.
+/// Builds a PROXY protocol v2 header.
 fn proxy_v2_header(command: u8, family: u8, addresses: &[u8], tlvs: &[u8]) -> Vec<u8> {
     let length = (addresses.len() + tlvs.len()) as u16;
     let [high, low] = length.to_be_bytes();
@@ -70,7 +72,7 @@ fn addresses(client: u8) -> [u8; 12] {
     [192, 0, 2, client, 10, 0, 0, 1, 0xc0, 0, 1, 0xbb]
 }
 
-/// What is asked behind a header, which arrives in pieces.
+/// Sends a PROXY header in several chunks, followed by a handshake request.
 async fn request_after_proxy_header(
     node: &RunningNode,
     header: &[u8],
@@ -94,7 +96,7 @@ async fn proxy_protocol_header_is_consumed_exactly() {
         (proxy_v2_header(1, 0x11, &addresses(1), &long), 429),
         (b"PROXY TCP4 192.0.2.3 10.0.0.1 49152 443\r\n".to_vec(), 200),
         (b"PROXY TCP4 192.0.2.2 10.0.0.1 49152 443\r\n".to_vec(), 429),
-        // The proxy itself, and those whom it cannot name: all of them are one address.
+        // Headers without a client address all count against the proxy's own address.
         (proxy_v2_header(0, 0x00, &[], &[]), 200),
         (proxy_v2_header(0, 0x11, &[], &[]), 429),
         (proxy_v2_header(1, 0x31, &[0; 216], &[]), 429),
@@ -110,7 +112,7 @@ async fn proxy_protocol_header_is_consumed_exactly() {
             &header[..header.len().min(40)]
         );
     }
-    // What does not begin so is told to the log, and a look at the port is not.
+    // A request without the header is logged, but a bare port probe is not.
     drop(RawHttp::connect(node.public()).await);
     let mut unnamed = RawHttp::connect(node.public()).await;
     let request = b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -124,7 +126,7 @@ async fn proxy_protocol_header_is_consumed_exactly() {
     assert!(line.contains("127.0.0.1: it sent no such header"), "{line}");
 }
 
-/// `send-proxy-v2-ssl`: a page that HAProxy serves by https.
+/// Imitates HAProxy's `send-proxy-v2-ssl` for a page served over HTTPS.
 #[tokio::test]
 async fn proxy_protocol_tls_flag_sets_origin_scheme() {
     let node = node(0).config("http.proxy_protocol", true).start().await;
@@ -158,7 +160,7 @@ async fn unexpected_proxy_protocol_header_is_logged() {
     .concat();
     let mut http = RawHttp::connect(node.public()).await;
     http.send_bytes(&bytes).await.expect("it is read");
-    // The answer may be lost, as the connection is closed with bytes unread.
+    // The response may be lost, since the connection is closed with unread bytes.
     if let Ok(response) = http.response().await {
         assert_eq!(response.status, 400);
     }
@@ -167,6 +169,6 @@ async fn unexpected_proxy_protocol_header_is_logged() {
         log.contains("begins with a header of the PROXY protocol"),
         "{log}"
     );
-    // Others are served.
+    // Other clients are unaffected.
     EngineWs::open(node.public(), "/socket.io/").await;
 }

@@ -1,13 +1,13 @@
-//! What an event carries is shown and passed on as it was written, be it more than a parser of JSON
-//! takes: half an emoji, as `JSON.stringify` writes a text that was cut, 1e999, deep lists, long
-//! decimals.
+//! Tests that event arguments are passed on verbatim, even where a typical JSON parser would reject
+//! or alter them: lone surrogates (which `JSON.stringify` emits for a truncated emoji), 1e999, deep
+//! nesting and long decimals.
 
 use serde_json::{Value, json};
 use tidings_tests::node::{API_KEY, password_hash};
 use tidings_tests::{DEFAULT_TIMEOUT, EngineWs, Node, RunningNode};
 use tokio::time::timeout;
 
-/// Arguments that no tree of values could hold.
+/// Returns JSON arguments that would not survive a round trip through `serde_json::Value`.
 fn unusual_args() -> [String; 5] {
     let deep = |levels| "[".repeat(levels) + &"]".repeat(levels);
     let lone_surrogate = r#"{"text":"half an emoji \ud83d" , "n":0.10}"#;
@@ -21,7 +21,7 @@ fn unusual_args() -> [String; 5] {
     .map(str::to_owned)
 }
 
-/// Those that a client may send, too.
+/// Returns `unusual_args` with the nesting reduced to what a client may send.
 fn unusual_client_args() -> [String; 5] {
     unusual_args().map(|arg| match arg.starts_with("[[") {
         true => "[".repeat(900) + &"]".repeat(900),
@@ -44,7 +44,7 @@ async fn history(node: &RunningNode, query: &str) -> String {
     response.text().to_owned()
 }
 
-/// A client of the node in a namespace, with its CONNECT payload.
+/// Opens a WebSocket, sends the CONNECT packet `connect` and waits for it to be accepted.
 async fn client(node: &RunningNode, connect: &str) -> EngineWs {
     let mut ws = node.client().open_engine().await.expect("it opens");
     ws.send(connect).await;
@@ -53,7 +53,7 @@ async fn client(node: &RunningNode, connect: &str) -> EngineWs {
     ws
 }
 
-/// Waits for a packet that has this in it. Others come all the time.
+/// Waits for a packet that contains `part`, skipping all others.
 async fn await_packet(client: &mut EngineWs, part: &str) {
     let receive = async { while !client.text_skipping_pings().await.contains(part) {} };
     let result = timeout(DEFAULT_TIMEOUT, receive).await;
@@ -81,7 +81,7 @@ mod room_history {
         );
     }
 
-    /// Its pages end by number or by bytes, and never at an event.
+    /// A page ends at its count or byte limit. No event's content may cause it to stall or skip.
     #[tokio::test]
     async fn history_pagination_returns_every_event() {
         const EVENTS: usize = 30;
@@ -148,7 +148,7 @@ async fn admin_ui_shows_arguments_verbatim() {
     let mut admin = client(&node, &format!("40/admin,{login}")).await;
     await_packet(&mut admin, "all_sockets").await;
     let mut alice = client(&node, r#"40{"userId":"alice"}"#).await;
-    // The deepest that a client may send.
+    // Maximum nesting depth that a client may send.
     let deepest = "[".repeat(999) + &"]".repeat(999);
     for arg in unusual_client_args().into_iter().chain([deepest]) {
         alice.send(format!(r#"42["e",{arg}]"#)).await;

@@ -1,8 +1,8 @@
-//! The README's commands, run as they stand there, in a network of their own, so that they may use
-//! the ports that they name.
+//! Runs the README's commands verbatim, in a private network namespace so that they can use the
+//! documented ports.
 //!
-//! A block of commands has `run=NAME` after its language. Not there are cargo, which gives what is
-//! built already, and npm, which gives what is installed already.
+//! A command block has `run=NAME` after its language. `cargo` and `npm` are stubbed to reuse the
+//! binaries and packages that are already there.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,15 +15,15 @@ use tidings_tests::{mongod, node, trader};
 
 use super::docs::{block, blocks, root};
 
-/// The blocks of commands that a test here runs, but for `gate`: that runs the test.
+/// Names of the README's command blocks. All are run except `gate`, which runs this test suite.
 const TESTED_BLOCKS: [&str; 7] = [
     "client", "demo", "emit", "gate", "node", "session", "settings",
 ];
 
-/// What stands in for the session's id on the page.
+/// Placeholder for the session id in the README.
 const SESSION_ID_PLACEHOLDER: &str = "m4VbAKZW…";
 
-/// Gives what cargo would; the programs are built already.
+/// Stub for `cargo` that uses the prebuilt binaries.
 const CARGO_STUB: &str = r#"
 case "$*" in
     "install --locked --path daemon") ;;
@@ -33,7 +33,7 @@ case "$*" in
 esac
 "#;
 
-/// Gives what npm would. That the package can be made is seen by `tests/package`.
+/// Stub for `npm` that links the installed packages. `tests/package` checks the real packaging.
 const NPM_STUB: &str = r#"
 case "$*" in
     "init --yes") echo '{}' >package.json ;;
@@ -47,7 +47,7 @@ case "$*" in
 esac
 "#;
 
-/// What every script begins with.
+/// Shell options and helper functions prepended to every script.
 const PRELUDE: &str = r#"
 set -euo pipefail
 ip link set lo up
@@ -151,18 +151,18 @@ fn cluster_settings_are_valid_config() {
     assert!(output.contains("gw-1"), "{output}");
 }
 
-/// The commands of a block.
+/// Returns the text of the block marked `run=NAME`.
 fn commands(name: &str) -> String {
     block("run", name).text
 }
 
-/// Commands that end, and the last one, which goes on.
+/// Splits a block into its setup commands and its last, long-running command.
 fn split_last_line(commands: &str) -> (String, String) {
     let (before, last) = commands.trim_end().rsplit_once('\n').expect("several");
     (before.to_owned(), last.to_owned())
 }
 
-/// A folder in which somebody tries a page's commands.
+/// A temporary home directory for running documented commands in isolated namespaces.
 pub(super) struct Sandbox(TempDir);
 
 impl Sandbox {
@@ -198,7 +198,8 @@ impl Sandbox {
         fs::set_permissions(self.path().join(name), executable).expect("it is ours");
     }
 
-    /// Runs a script, which ends well, and gives what it printed. All that it started ends with it.
+    /// Runs `script`, asserts that it succeeds and returns its stdout. Processes that it started
+    /// are killed when it exits.
     pub(super) fn run(&self, script: &str) -> String {
         let path = std::env::var("PATH").expect("there is a PATH");
         let output = Command::new("unshare")

@@ -1,4 +1,5 @@
-//! Connection state recovery: what was missed comes once and in order, or `recovered` is false.
+//! Tests for connection state recovery: missed events arrive once and in order, or `recovered` is
+//! false.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ async fn connect_subscribed(node: &RunningNode, session: &SessionCreds) -> SioCl
     client
 }
 
-/// The node, started, and alice, who is subscribed to her trades there.
+/// Starts `node` and connects Alice, subscribed to her trades.
 async fn start_with_subscriber(node: Node) -> (RunningNode, SessionCreds, SioClient) {
     let node = node.start().await;
     let session = node.session("alice").await;
@@ -22,7 +23,8 @@ async fn start_with_subscriber(node: Node) -> (RunningNode, SessionCreds, SioCli
     (node, session, client)
 }
 
-/// The same with her connection cut after the first trade.
+/// Like `start_with_subscriber`, but drops the connection after the first trade and returns its
+/// recovery state.
 async fn start_and_drop_connection(node: Node) -> (RunningNode, SessionCreds, RecoveryToken) {
     let (node, session, mut client) = start_with_subscriber(node).await;
     trade(&node, 0, 1).await;
@@ -30,7 +32,7 @@ async fn start_and_drop_connection(node: Node) -> (RunningNode, SessionCreds, Re
     (node, session, client.drop_connection())
 }
 
-/// Emits trades numbered from `first`, `count` of them.
+/// Emits `count` trades, numbered from `first`.
 async fn trade(node: &RunningNode, first: u64, count: u64) {
     for n in first..first + count {
         node.post_trade("alice", json!({"n": n})).await;
@@ -143,7 +145,7 @@ async fn trailing_string_argument_does_not_corrupt_offset() {
     let (node, session, mut client) = start_with_subscriber(Node::new()).await;
     trade(&node, 0, 1).await;
     expect_trades(&mut client, 0, 1).await;
-    // The JavaScript client takes any string at the end for an offset.
+    // The JavaScript client treats any trailing string as an offset.
     node.emit(json!({"user": "alice", "event": "live", "args": ["not an offset"]}))
         .await;
     client.expect("live").await;
@@ -214,11 +216,11 @@ async fn channel_max_entries_limits_history() {
     assert_gap_prevents_recovery(Node::new().tables(trades)).await;
 }
 
-/// A client misses more than the ten trades that are kept.
+/// Asserts that a client does not recover after missing more than the ten retained trades.
 async fn assert_gap_prevents_recovery(node: Node) {
     let (node, session, recovery) = start_and_drop_connection(node).await;
     trade(&node, 1, 50).await;
-    // What is beyond the limit is trimmed some times a second.
+    // Wait for the history to be trimmed, which happens several times a second.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let mut client = node.reconnect(&session, &recovery).await;
     assert!(!client.recovered());
@@ -231,15 +233,15 @@ async fn assert_gap_prevents_recovery(node: Node) {
 const ALERTS_CHANNEL: &str = "[channels.alerts]\nrooms = [\"alert:{item}\"]\nclass = \"recoverable\"\n\
                       params.item = {}\n";
 
-/// Emits to so many rooms, `alert:0` and so on.
+/// Emits one event to `rooms` rooms, starting at `alert:0`.
 async fn emit_alert(node: &RunningNode, rooms: usize, n: u64) {
     let rooms: Vec<_> = (0..rooms).map(|item| format!("alert:{item}")).collect();
     let emit = json!({"rooms": rooms, "event": "alert", "data": n});
     assert_eq!(node.emit(emit).await["kept"], true);
 }
 
-/// The client is in several of the rooms. Its offset is that of the copy that it was given, and the
-/// others stand after it.
+/// The client is in several of the rooms. Its offset points at the copy that it received, and the
+/// later copies must not be replayed.
 #[tokio::test]
 async fn multi_room_emit_is_delivered_once() {
     for rooms in [10, 100] {
@@ -313,7 +315,7 @@ async fn explicit_disconnect_prevents_recovery() {
     let (node, session, client) = start_with_subscriber(Node::new()).await;
     let recovery = client.recovery();
     client.disconnect().await;
-    // Its next connection might overtake it.
+    // Otherwise the reconnect could overtake the DISCONNECT.
     eventually("the node knows", async || {
         let alice = node.get("/api/v1/users/alice").await;
         alice["connected"] == false
@@ -363,7 +365,7 @@ mod not_offered {
     }
 }
 
-/// The client's second subscription shows that it has the answer to the first.
+/// Waits for the script's second subscription, which proves that its first one was acknowledged.
 async fn wait_until_subscribed(node: &RunningNode) {
     eventually("the client is subscribed", async || {
         let room = node.get("/api/v1/rooms/quote:READY").await;
@@ -372,7 +374,7 @@ async fn wait_until_subscribed(node: &RunningNode) {
     .await;
 }
 
-/// Trades go on while the node restarts under a real client, which must see each one once.
+/// Restarts the node while trades flow. The JavaScript client must see each trade exactly once.
 async fn assert_javascript_client_recovers(transports: &str) {
     let mut node = Node::new().start().await;
     let session = node.session("alice").await;
@@ -382,7 +384,7 @@ async fn assert_javascript_client_recovers(transports: &str) {
         .with_session(&node, &session);
     let script = tokio::spawn(script.run());
     for round in 0..3 {
-        // Each restart must be a drop of its own to the client.
+        // Wait for the client to reconnect, so that it sees each restart as a separate drop.
         wait_until_subscribed(&node).await;
         trade(&node, round * 20, 15).await;
         if round == 1 {

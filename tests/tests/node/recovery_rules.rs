@@ -1,5 +1,6 @@
-//! `docs/recovery.md` and the code name each other: the page says which functions keep a rule and what
-//! fails without it, and comments cite the rules.
+//! Checks the cross-references between `docs/recovery.md` and the code. The page names the
+//! functions that enforce each rule and the checks that fail without it, and comments cite the
+//! rules.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +9,7 @@ use super::docs::root;
 
 const RECOVERY_DOC: &str = "docs/recovery.md";
 
-/// Where the page's paths begin, unless they begin at the root.
+/// Base directory of the page's paths, unless they are relative to the repository root.
 const SLOTS_DIR: &str = "cluster/history/src/slots";
 
 #[test]
@@ -70,7 +71,7 @@ fn comments_cite_only_documented_rules() {
     assert!(cited.is_empty(), "{RECOVERY_DOC} has no {cited:?}");
 }
 
-/// The rules' names, and what stands as code in the columns behind them.
+/// Parses the rule tables into each rule's name and the code spans in its other columns.
 fn rules(page: &str) -> Vec<(&str, Vec<&str>)> {
     let rows = page.lines().filter_map(|line| line.strip_prefix("| **"));
     rows.map(|row| {
@@ -81,7 +82,7 @@ fn rules(page: &str) -> Vec<(&str, Vec<&str>)> {
     .collect()
 }
 
-/// A file that the page names.
+/// Reads a file named on the page.
 fn read(name: &str) -> String {
     let in_slots_dir = root().join(SLOTS_DIR).join(name);
     let path = if in_slots_dir.exists() {

@@ -1,4 +1,4 @@
-//! Programs that emit through Redis, and have a node in its place.
+//! Tests for the Redis-compatible port, which lets existing Redis emitters publish to a node.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use tokio::{
 const NEWS_CONFIG: &str = "[[namespaces]]\nname = '/'\n[[namespaces]]\nname = '/more'
                     [channels.news]\nrooms = ['news']\n";
 
-/// A node, the address of its port for emitters, and a client in the room `news`.
+/// Starts a node. Returns it with its Redis address and a client subscribed to `news`.
 async fn node() -> (RunningNode, String, SioClient) {
     let address = port::address();
     let node = Node::new()
@@ -28,13 +28,13 @@ async fn node() -> (RunningNode, String, SioClient) {
     (node, address, ann)
 }
 
-/// Runs a program that emits.
+/// Runs an emitter script against the Redis port at `address`.
 async fn run_emitter(script: Script, address: &str) {
     let url = format!("redis://:{API_KEY}@{address}");
     script.env("REDIS_URL", &url).run().await;
 }
 
-/// A connection on which words are said as they are.
+/// A raw TCP connection to the Redis port.
 struct RawRedis(TcpStream);
 
 impl RawRedis {
@@ -54,7 +54,7 @@ impl RawRedis {
 #[tokio::test]
 async fn javascript_emitters_work_with_each_redis_client() {
     let (node, address, mut ann) = node().await;
-    // Some events are for everybody but him.
+    // Some emits exclude Bob through the room `quiet`.
     let mut bob = node.connect_new_session("bob").await;
     bob.subscribe("news", json!({})).await;
     let selector = json!({"users": ["bob"]});
@@ -174,13 +174,13 @@ async fn flood_and_garbage_do_not_slow_other_clients() {
     for flood in floods {
         flood.await.expect("each command was answered");
     }
-    // On a busy machine both take longer.
+    // Scale the limit with the total time, since both grow on a busy machine.
     let all = start.elapsed();
     let limit = Duration::from_secs(2).max(all / 5);
     assert!(slowest < limit, "{slowest:?} of {all:?}");
 }
 
-/// A command as clients write it.
+/// Encodes a command as a RESP array.
 fn command(args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {
@@ -191,7 +191,7 @@ fn command(args: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// An event with one argument, as MessagePack.
+/// Encodes an emitter message with one argument as MessagePack.
 fn event(name: &str, arg: &[u8]) -> Vec<u8> {
     let name = [&[0xa0 | name.len() as u8], name.as_bytes()].concat();
     let parts = [
@@ -212,9 +212,9 @@ async fn invalid_publish_gets_reply_and_keeps_connection() {
         "+OK\r\n"
     );
     let publish = |message: &[u8]| command(&[b"PUBLISH", b"socket.io#/#", message]);
-    // A map that is the key of a map, and so on: as text it would have doubled 60 times.
+    // Maps nested as map keys. Converting them to JSON strings would double the size 60 times.
     let deep = [[0x81].repeat(60), b"\xa1a".to_vec(), [1].repeat(60)].concat();
-    // A text that is longer than any event may be.
+    // A string longer than the maximum event size.
     let length = 11_000_000_u32;
     let long = [
         &[0xdb],
@@ -245,7 +245,7 @@ async fn invalid_publish_gets_reply_and_keeps_connection() {
 
 #[tokio::test]
 async fn silent_connections_do_not_block_new_ones() {
-    // For this process and for the node.
+    // Raise the open file limit for this process and the node that inherits it.
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).expect("a process may have what it may have");
@@ -263,6 +263,6 @@ async fn silent_connections_do_not_block_new_ones() {
         raw.round_trip(&format!("AUTH {API_KEY}\r\n")).await,
         "+OK\r\n"
     );
-    // They would have been heard for 10 s.
+    // Without eviction, the silent connections would hold their slots for 10 s.
     assert_within(Duration::from_secs(6), start);
 }

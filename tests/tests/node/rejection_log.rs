@@ -1,5 +1,5 @@
-//! Whom a node refuses is told to the log: who, why, and by which setting; once a minute for each reason,
-//! and never with a secret.
+//! Tests that rejected clients are logged with their address, the reason and the relevant setting.
+//! Each reason is logged at most once a minute, and never with a secret.
 
 use serde_json::json;
 use tidings_tests::{EngineWs, Node, RawHttp, RunningNode};
@@ -11,7 +11,7 @@ async fn request_status(node: &RunningNode, target: &str, headers: &[(&str, &str
     response.status
 }
 
-/// The one line about a setting.
+/// Returns the only log line that names `setting`.
 fn line(node: &RunningNode, setting: &str) -> String {
     let log = node.log();
     let setting = format!("setting=\"{setting}\"");
@@ -32,7 +32,7 @@ async fn rejected_origins_are_logged_once() {
     let logged = line(&node, "http.origins");
     assert!(logged.contains("https://evil0.example"), "{logged}");
     assert!(logged.contains("127.0.0.1"), "{logged}");
-    // The scheme alone differs: no list would help.
+    // Only the scheme differs, so the log points at the proxy setting instead of the origin list.
     let own = format!("https://{}", node.public());
     assert_eq!(
         request_status(&node, POLLING_PATH, &[("Origin", &own)]).await,

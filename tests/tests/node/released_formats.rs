@@ -1,5 +1,5 @@
-//! What earlier releases have stored opens whole: a data folder and a backup of each store format, with
-//! what is in them, in `tests/released`.
+//! Tests that data from earlier releases opens intact. `tests/released` has a data directory, a
+//! backup and the expected contents for each store format.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,10 +10,11 @@ use tidings_tests::raw_http::Response;
 use tidings_tests::trader::Trader;
 use tidings_tests::{Node, RawHttp, RunningNode, port};
 
-/// The data was written with a window as long, or its history would have ended.
+/// Recovery window that the fixtures were written with, long enough that their history never
+/// expires.
 const RECOVERY_WINDOW: &str = "87600h";
 
-/// The folders, by the format of their stores.
+/// Fixture directories, one per store format.
 const FORMATS: [&str; 3] = ["0.1.0", "0.1.0-format2", "0.1.0-d454573"];
 
 fn fixture_path(format: &str, file: &str) -> PathBuf {
@@ -21,7 +22,7 @@ fn fixture_path(format: &str, file: &str) -> PathBuf {
     PathBuf::from(dir).join(format).join(file)
 }
 
-/// What its data holds.
+/// Loads the description of a fixture's contents.
 fn expected_contents(format: &str) -> Value {
     let text = std::fs::read_to_string(fixture_path(format, "holds.json")).expect("it is there");
     serde_json::from_str(&text).expect("it is JSON")
@@ -33,7 +34,7 @@ async fn post(address: &str, path: &str, headers: &[(&str, &str)], body: &Value)
     RawHttp::once(address, "POST", path, &headers, body.to_string().as_bytes()).await
 }
 
-/// Whoever could come in comes in, and every key opens what it opened.
+/// Asserts that the fixture's user, admin, API key and sessions all still work.
 async fn assert_credentials_work(node: &RunningNode, expected: &Value) {
     let login = |who: &Value| json!({"username": who["name"], "password": who["password"]});
     let user = post(node.public(), "/auth/login", &[], &login(&expected["user"])).await;
@@ -83,7 +84,7 @@ async fn assert_data_dir_opens(format: &str) {
         .arg(node.data_dir());
     assert!(tar.status().expect("tar runs").success());
     let mut node = node.start().await;
-    // The second time it is of today's format.
+    // The second pass opens the store after its upgrade to the current format.
     for _ in 0..2 {
         assert_credentials_work(&node, &expected).await;
         let expected_recovery = &expected["recovery"];
@@ -116,7 +117,7 @@ async fn released_backups_can_be_restored() {
     }
 }
 
-/// The broker is out of reach, so all that is shown comes from the folder.
+/// The broker is unreachable, so every result comes from the data directory.
 #[tokio::test]
 async fn released_trader_data_dirs_open_intact() {
     let node = Node::new().start().await;

@@ -1,4 +1,4 @@
-//! SIGHUP and `tidings reload`: what can change while a node runs does, all or nothing.
+//! Tests for SIGHUP and `tidings reload`, which apply all reloadable settings atomically.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::acme::has_metric;
 
 const ORIGIN: &str = "https://app.example";
 
-/// The status of a handshake from a page of [`ORIGIN`].
+/// Returns the status of a handshake from `ORIGIN`.
 async fn handshake_status(node: &RunningNode) -> u16 {
     let path = "/socket.io/?EIO=4&transport=polling";
     let headers = [("Origin", ORIGIN)];
@@ -142,7 +142,7 @@ async fn reload_swaps_certificate_only_if_valid() {
         200
     );
 
-    // A chain without its key: half of a renewal.
+    // Simulate a half-finished renewal: a new chain with the old key.
     node.replace_file("chain.pem", &new.chain);
     let (status, output) = node.reload();
     assert_eq!(status.code(), Some(64), "{output}");
@@ -185,7 +185,7 @@ async fn broken_renewal_keeps_old_certificate_and_is_reported() {
     let (old, new) = (Certificate::new(), Certificate::new());
     let mut node = Node::new().tls(&old).start().await;
     node.replace_file("chain.pem", &new.chain);
-    // Longer than files may be half written, and than the files are not looked at.
+    // Outlast the file polling interval and the grace period for half-written files.
     tokio::time::sleep(Duration::from_secs(12)).await;
     eventually("the log says so", async || {
         node.log()

@@ -1,4 +1,5 @@
-//! Who asks something is answered while the shard is still writing an event to thousands of others.
+//! Tests that a shard replies to a client while it is still flushing a broadcast to thousands of
+//! others.
 
 use std::net::TcpStream;
 
@@ -8,37 +9,38 @@ use tidings_tests::{EngineWs, Node, RunningNode};
 
 const LIVE_CHANNELS: &str = "[channels.news]\nrooms = [\"news\"]\n";
 
-/// So many that writing to all of them takes much longer than an answer.
+/// Number of clients, chosen so that a broadcast takes much longer than one reply.
 const CLIENTS: usize = 3000;
 
-/// So many of them come at a time: all at once would be another test.
+/// Number of concurrent connects during setup. Connecting all clients at once is tested in
+/// `connect_storm`.
 const CONNECT_CONCURRENCY: usize = 200;
 
-/// One in so many is looked at while the shard writes.
+/// Every n-th client's socket is sampled to observe the progress of a flush.
 const SAMPLE_INTERVAL: usize = 100;
 
-/// A flush may be over before its beginning was noticed, as tests share the machine. An answer that
-/// waits for its end comes too late each time.
+/// Number of broadcasts to try. On a shared machine a flush may finish before the test sees it
+/// start, whereas a reply that waits for the flush fails every attempt.
 const MAX_ATTEMPTS: usize = 20;
 
-/// Clients that a broadcast takes long to reach.
+/// A node with enough clients to make a broadcast slow.
 struct BroadcastFixture {
     node: RunningNode,
     clients: Vec<EngineWs>,
-    /// Second handles to the streams of some, which show what has arrived unread.
+    /// Cloned sockets of some clients, used to peek for unread data.
     sampled_streams: Vec<TcpStream>,
 }
 
 #[derive(Clone, Copy)]
 enum Probe {
-    /// An event that asks for an acknowledgement.
+    /// An event that requests an acknowledgement.
     Event,
     /// A WebSocket ping.
     Ping,
 }
 
 impl Probe {
-    /// Asks, and waits for the answer; what comes before it is dropped.
+    /// Sends the probe and waits for its reply, discarding earlier packets.
     async fn round_trip(self, client: &mut EngineWs) {
         match self {
             Probe::Event => {
@@ -76,7 +78,8 @@ impl BroadcastFixture {
         }
     }
 
-    /// Asks during a broadcast; tells whether the answer came before all had the event.
+    /// Sends `probe` during a broadcast. Returns whether the reply arrived before the broadcast
+    /// reached all sampled clients.
     async fn replies_during_broadcast(
         &mut self,
         probe: Probe,
@@ -116,7 +119,7 @@ impl BroadcastFixture {
     }
 }
 
-/// A client that has joined, its socket's id, and another handle to its stream.
+/// Connects a client. Returns it with its socket id and a clone of its TCP stream.
 async fn connect_client(node: &RunningNode) -> (EngineWs, String, TcpStream) {
     let stream = tokio::net::TcpStream::connect(node.public()).await;
     let stream = stream.and_then(tokio::net::TcpStream::into_std);
@@ -137,7 +140,6 @@ async fn connect_client(node: &RunningNode) -> (EngineWs, String, TcpStream) {
     (client, id.to_owned(), handle)
 }
 
-/// Whether bytes have arrived that nobody has read.
 fn has_unread_bytes(stream: &TcpStream) -> bool {
     matches!(stream.peek(&mut [0]), Ok(1..))
 }
@@ -155,7 +157,7 @@ async fn reply_is_sent_during_broadcast_to_other_clients() {
     }
 }
 
-/// It does not wait for its turn, which is the last one.
+/// The requester connected last, so its reply must not wait for its turn in the broadcast.
 #[tokio::test]
 async fn reply_is_sent_during_broadcast_to_all_clients() {
     let mut fixture = BroadcastFixture::start().await;

@@ -1,4 +1,4 @@
-//! A restart under real clients: they come back by themselves and go on.
+//! Tests that real clients reconnect by themselves after a node restart.
 
 use serde_json::{Value, json};
 use tidings_tests::{Node, RunningNode, Script};
@@ -36,7 +36,7 @@ async fn sessions_and_keys_survive_restart() {
 async fn javascript_clients_reconnect_after_restart() {
     let mut node = Node::new().start().await;
     for transports in ["websocket", "polling", "polling,websocket"] {
-        // The one before may not be counted out yet.
+        // Use a new user each time, since the previous client may still be counted.
         let user = format!("user-of-{transports}");
         let session = node.session(&user).await;
         let script = Script::node("return.mjs").arg(node.public_url());

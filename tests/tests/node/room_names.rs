@@ -1,19 +1,19 @@
-//! Who may be in a room can be reached there: all who join rooms and all who emit to them take the same
-//! names, whatever they are made of.
+//! Tests that subscriptions, joins and emits all accept the same room names, so that every room
+//! that can be joined can be emitted to.
 
 use serde_json::{Value, json};
 use tidings_tests::{HookServer, Node, RunningNode, SILENCE_PERIOD, SioClient, node::API_KEY};
 
-/// Its names are what clients call their rooms.
+/// A channel whose room names are free text chosen by clients.
 const CHAT_CHANNEL: &str = "[channels.chat]\nrooms = ['chat:{item}']\n\
                     [channels.chat.params.item]\nchars = 'any text'\nmax = 2000\n";
 
-/// A step of a path.
+/// Percent-encodes every byte of a URL path segment.
 fn percent_encode(name: &str) -> String {
     name.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-/// Whether the API sends an event to a room, and whether it puts a socket into it.
+/// Returns whether the API accepts `room` for an emit and for a join.
 async fn api_accepts_room(node: &RunningNode, socket: &SioClient, room: &str) -> [bool; 2] {
     let emit = json!({"room": room, "event": "e", "data": room});
     let path = format!("/api/v1/rooms/{}/join", percent_encode(room));
@@ -36,7 +36,7 @@ async fn api_accepts_room(node: &RunningNode, socket: &SioClient, room: &str) ->
 async fn subscribe_and_emit_accept_same_room_names() {
     let node = Node::new().tables(CHAT_CHANNEL).start().await;
     let mut ann = node.connect_new_session("ann").await;
-    // Of 263 bytes, and of the most that there may be; with spaces at the ends, and an accent apart.
+    // Room names of 263 bytes, of the maximum length, and with outer spaces and a combining accent.
     for item in ["é".repeat(129), "x".repeat(1019), " e\u{301} ".to_owned()] {
         ann.subscribe("chat", json!({"item": item})).await;
         let room = format!("chat:{item}");
@@ -89,7 +89,8 @@ async fn lone_surrogate_in_room_name_is_rejected() {
     );
 }
 
-/// Everybody's room has no name, or a slip would put all clients out of it.
+/// The broadcast room has the empty name internally. Accepting that name would let a mistake remove
+/// all clients from it.
 #[tokio::test]
 async fn empty_room_name_does_not_select_broadcast_room() {
     let server = HookServer::start(|event| match event["event"].as_str() {

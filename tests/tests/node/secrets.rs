@@ -1,11 +1,11 @@
-//! Secrets, keys and certificates as people save them: used, or refused with the cause and without
-//! any part of the secret.
+//! Tests with secrets, keys and certificates in the formats that users actually save. Each either
+//! loads or fails with its cause, and no part of a secret is printed.
 
 use std::{fs, path::Path, process::Command};
 
 use tidings_tests::Node;
 
-/// Runs `tidings check`.
+/// Runs `tidings check`. Returns whether it succeeded, and its output.
 fn check(node: &Node) -> (bool, String) {
     let (status, out, err) = node.command(&["check"], "");
     (status.success(), out + &err)

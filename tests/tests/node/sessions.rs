@@ -1,4 +1,4 @@
-//! Who may connect: sessions in the CONNECT payload and in the signed cookie.
+//! Tests for client authentication by session, from the CONNECT payload or the signed cookie.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ fn error_code(error: &Value) -> &str {
         .unwrap_or_else(|| panic!("no data.code in {error}"))
 }
 
-/// `connect.sid=…` of a fresh login.
+/// Logs in and returns the `connect.sid=…` cookie.
 async fn cookie(node: &RunningNode, user: &str) -> String {
     let response = node.log_in(user, PASSWORD).await;
     assert_eq!(response.status, 200, "{}", response.text());
     response.cookie()
 }
 
-/// A client that has the cookie alone.
+/// Connects a client that authenticates with only the cookie.
 async fn connect_with_cookie(node: &RunningNode, cookie: &str) -> SioClient {
     let connector = node.client().header("Cookie", cookie);
     connector.connect().await.expect("the cookie is enough")
@@ -215,7 +215,7 @@ mod cookies {
         let cookie = cookie(&node, "alice").await;
         let mut changed = cookie.clone();
         let last = if changed.pop() == Some('A') { 'B' } else { 'A' };
-        // The signature's last character holds padding bits; the one before does not.
+        // Change the last two characters, since the signature's last one contains padding bits.
         changed.pop();
         changed.push(last);
         changed.push(last);
@@ -273,7 +273,7 @@ mod cookies {
         let wrong = node.log_in("alice", "guess").await;
         let unknown = node.log_in("nobody", "guess").await;
         assert_eq!((wrong.status, unknown.status), (401, 401));
-        // Nobody learns which names exist.
+        // The response must not reveal which names exist.
         assert_eq!(wrong.text(), unknown.text());
         assert_eq!(wrong.header("set-cookie"), None);
     }

@@ -1,4 +1,5 @@
-//! A shard is woken for an event once, and not by itself. For a single event to a few clients it is not woken at all.
+//! Tests for shard wakeups. A shard wakes once per event and never wakes itself, and a single event
+//! for a few clients is delivered inline without waking it.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +8,14 @@ use tidings_tests::{Incoming, Node, RawHttp, RunningNode, SioClient, node::API_K
 
 const EVENTS: u64 = 100;
 
-/// Longer than a shard rests after an event; what comes in its rest wakes it at the end.
+/// Delay between emits, longer than a shard's cooldown. An emit during the cooldown would wake the
+/// shard when it ends.
 const EMIT_GAP: Duration = Duration::from_millis(10);
 
-/// More clients than are written to while their shard sleeps.
+/// One more client than inline delivery handles.
 const USERS: [&str; 5] = ["ann", "ben", "cat", "dan", "eve"];
 
-/// A figure that the kernel has of the node's only shard.
+/// Reads a counter of the node's only shard thread from `/proc`.
 fn shard_proc_counter(node: &RunningNode, file: &str, counter: &str) -> u64 {
     let tasks = std::fs::read_dir(format!("/proc/{}/task", node.id())).expect("it runs");
     let paths = tasks.map(|task| task.expect("it can be listed").path());
@@ -28,12 +30,13 @@ fn shard_proc_counter(node: &RunningNode, file: &str, counter: &str) -> u64 {
         .expect("a number")
 }
 
-/// Calls of `write`: these wake threads, as sockets are written to by others.
+/// Returns the shard's number of `write` calls. These only wake threads, since sockets use other
+/// system calls.
 fn write_syscalls(node: &RunningNode) -> u64 {
     shard_proc_counter(node, "io", "syscw:")
 }
 
-/// How often it has gone to sleep.
+/// Returns how often the shard's thread has gone to sleep.
 fn voluntary_switches(node: &RunningNode) -> u64 {
     shard_proc_counter(node, "status", "voluntary_ctxt_switches:")
 }
@@ -47,8 +50,10 @@ async fn start_with_clients(node: Node, users: &[&str]) -> (RunningNode, Vec<Sio
     (node, clients)
 }
 
-/// For how many events to all of these users a figure grows. After the start a shard is asked about each slot that
-/// opens, hundreds of times in a row: so it is events that are counted, not the figure.
+/// Broadcasts `EVENTS` events to `users` and returns how many of them increased `counter`.
+///
+/// Counts events rather than the total increase, because at startup the shard gets hundreds of
+/// requests, one for each slot that opens.
 async fn count_events_that_increase(
     counter: fn(&RunningNode) -> u64,
     users: &[&str],
@@ -93,7 +98,7 @@ async fn shard_wakes_for_large_event() {
 #[tokio::test]
 async fn idle_shard_does_not_wake_every_second() {
     let (node, _) = start_with_clients(Node::new(), &[]).await;
-    // It is asked every five seconds whether it answers.
+    // The watchdog pings the shard every five seconds, so retry until a quiet period is seen.
     for _ in 0..10 {
         let before = voluntary_switches(&node);
         tokio::time::sleep(Duration::from_millis(1500)).await;
@@ -104,7 +109,7 @@ async fn idle_shard_does_not_wake_every_second() {
     panic!("it never slept for a second and a half");
 }
 
-/// The second event to all waits for the end of the shard's rest, and the shard sleeps meanwhile.
+/// The second broadcast is queued until the shard's cooldown ends, and the shard sleeps meanwhile.
 #[tokio::test]
 async fn inline_delivery_does_not_overtake_queued_emits() {
     let (node, mut clients) = start_with_clients(Node::new(), &USERS).await;
@@ -112,7 +117,7 @@ async fn inline_delivery_does_not_overtake_queued_emits() {
     let key = format!("Bearer {API_KEY}");
     for round in 0..200 {
         let (all, one) = (("broadcast", json!(true)), ("user", json!("ann")));
-        // Timers are too coarse for these, in microseconds.
+        // Delays in microseconds. Timers are too coarse for these, so the test spins.
         let emits = [
             (&all, 0),
             (&all, 200 + round % 4 * 200),
@@ -135,7 +140,8 @@ async fn inline_delivery_does_not_overtake_queued_emits() {
     }
 }
 
-/// The kernel's buffers fill, then the outbox, and the connection is closed: all while its shard sleeps.
+/// The socket buffers fill, then the outbox, and then the connection is closed, all through inline
+/// delivery.
 #[tokio::test]
 async fn slow_reader_gets_inline_events_in_order_until_closed() {
     let node = Node::new()

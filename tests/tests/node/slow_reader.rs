@@ -1,11 +1,12 @@
-//! A client that does not read is closed with a reason; its memory is capped, others see nothing.
+//! Tests that a client that stops reading is closed with a reason, uses bounded memory and does not
+//! affect others.
 
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 use tidings_tests::{DEFAULT_TIMEOUT, Incoming, Node, RunningNode, eventually};
 
-/// Resident memory of a process, in bytes.
+/// Returns the resident set size of process `id`.
 fn resident_bytes(id: u32) -> usize {
     let path = format!("/proc/{id}/status");
     let status = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
@@ -42,7 +43,7 @@ async fn slow_reader_is_closed_without_affecting_others() {
     let before = resident_bytes(node.id());
     let filler = "x".repeat(64 * 1024);
     let mut worst = Duration::ZERO;
-    // Socket buffers take some megabytes before the outbox fills.
+    // The kernel's socket buffers absorb several megabytes before the outbox fills.
     for n in 0..400 {
         let start = Instant::now();
         node.emit(json!({"broadcast": true, "event": "e", "args": [n, filler]}))
@@ -60,7 +61,7 @@ async fn slow_reader_is_closed_without_affecting_others() {
     );
     let grown = resident_bytes(node.id()).saturating_sub(before);
     assert!(grown < 64 << 20, "{} KiB more than before", grown / 1024);
-    // What was on its way comes, then the end with its reason, if the buffers had room for it.
+    // Drain the buffered events. The close frame follows only if the buffers had room for it.
     let end = loop {
         match stuck.recv().await {
             Incoming::Text(_) => {}

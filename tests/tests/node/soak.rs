@@ -1,5 +1,5 @@
-//! Hours in small: clients come and go, drop and recover while trades flow, and the node restarts.
-//! Runs with `tests/run --long` alone.
+//! Soak test: clients connect, drop and recover while trades flow, and the node restarts at the
+//! end. Runs only with `tests/run --long`.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use tidings_tests::{Node, RunningNode, SessionCreds, SioClient};
 const SOAK_DURATION: Duration = Duration::from_secs(90);
 const USERS: usize = 20;
 
-/// What an hour in small may add to a node that is warm.
+/// Maximum growth of resident memory after warm-up.
 const MAX_MEMORY_GROWTH_BYTES: usize = 48 << 20;
 
 fn resident_bytes(id: u32) -> usize {
@@ -23,7 +23,7 @@ fn resident_bytes(id: u32) -> usize {
     pages * 4096
 }
 
-/// A user whose client lives through everything and must see each trade once, in order.
+/// A user who must receive each trade exactly once and in order, across reconnects.
 struct SoakUser {
     session: SessionCreds,
     client: Option<SioClient>,
@@ -50,7 +50,7 @@ impl SoakUser {
         self.sent += 1;
     }
 
-    /// Takes all that is due.
+    /// Receives all outstanding trades, checking their order.
     async fn catch_up(&mut self) {
         let client = self.client.as_mut().expect("it is connected");
         while self.received < self.sent {
@@ -64,7 +64,7 @@ impl SoakUser {
         }
     }
 
-    /// Drops the connection, misses some trades, comes back.
+    /// Drops the connection, misses three trades, and recovers them.
     async fn drop_and_recover(&mut self, node: &RunningNode) {
         let recovery = self
             .client

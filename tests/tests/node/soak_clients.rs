@@ -1,4 +1,5 @@
-//! Long: many real clients that come and go while the node restarts, is killed, and goes on.
+//! Soak test: many real JavaScript clients drop and reconnect while the node is restarted and
+//! killed.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,8 @@ async fn real_clients_miss_no_trades_across_restarts() {
         .env("TIDINGS_API_KEY", API_KEY)
         .deadline(2 * SOAK_DURATION + Duration::from_secs(60));
     let script = tokio::spawn(script.run());
-    // All have subscribed by then; a restart before would be a new connection, not a recovery.
+    // Wait until all clients have subscribed. An earlier restart would cause a fresh connect
+    // instead of a recovery.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let end = Instant::now() + SOAK_DURATION.saturating_sub(Duration::from_secs(15));
     let mut round = 0;

@@ -1,7 +1,8 @@
-//! Socket.IO 5 on the wire. Each row of the official suite and what the suite does not look at.
+//! Socket.IO 5 wire protocol tests: every case of the official suite, plus cases that it omits.
 //!
-//! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node socket_io::` runs the same tests against
-//! the reference implementation.
+//! To run them against the reference implementation, use
+//!
+//! `TIDINGS_REFERENCE=1 cargo test -p tidings-tests --test node socket_io::`.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -16,32 +17,33 @@ use tidings_tests::{
 
 const PATH: &str = "/socket.io/";
 
-/// With the suite's timers, a busy machine would lose connections, and each that ought to be closed would be so anyway.
+/// Starts a server with lenient timers. With the suite's timers a busy machine would drop
+/// connections, and tests that expect a close would pass for the wrong reason.
 async fn server() -> ConformanceServer {
     ConformanceServer::start(Profile::Lenient).await
 }
 
-/// A connection that joined no namespace yet.
+/// Opens an Engine.IO connection without joining a namespace.
 async fn open_engine(server: &ConformanceServer) -> EngineWs {
     EngineWs::open(server.address(), PATH).await.0
 }
 
-/// A connection in `/`.
+/// Opens a connection and joins `/`.
 async fn connect_main_namespace(server: &ConformanceServer) -> EngineWs {
     let mut ws = open_engine(server).await;
     join(&mut ws, "", "").await;
     ws
 }
 
-/// A server, and a connection in `/`.
+/// Starts a server and connects a client to `/`.
 async fn server_with_client() -> (ConformanceServer, EngineWs) {
     let server = server().await;
     let ws = connect_main_namespace(&server).await;
     (server, ws)
 }
 
-/// Joins a namespace, as packets name it; takes the answer, and the event after it, which shows the
-/// payload. Gives the socket's id.
+/// Joins `namespace`, given in packet form (`/custom,`). Checks the reply and the `auth` event that
+/// echoes `payload`, and returns the socket id.
 async fn join(ws: &mut EngineWs, namespace: &str, payload: &str) -> String {
     let connect = format!("40{namespace}");
     ws.send(format!("{connect}{payload}")).await;
@@ -58,14 +60,14 @@ async fn join(ws: &mut EngineWs, namespace: &str, payload: &str) -> String {
     body["sid"].as_str().expect("a sid").to_owned()
 }
 
-/// Checks that a fresh connection is still served.
+/// Asserts that the server still serves new connections.
 async fn assert_serving(server: &ConformanceServer) {
     let mut ws = connect_main_namespace(server).await;
     ws.assert_reply(r#"42["message",1]"#, r#"42["message-back",1]"#)
         .await;
 }
 
-/// Sends `packet` in a connection that is in `/`; the transport must close.
+/// Sends `packet` on a new connection to `/` and asserts that the transport closes.
 async fn assert_closes(server: &ConformanceServer, packet: &str) {
     let mut ws = connect_main_namespace(server).await;
     let start = Instant::now();
@@ -75,7 +77,7 @@ async fn assert_closes(server: &ConformanceServer, packet: &str) {
         match ws.recv().await {
             Incoming::Closed(_) => break,
             Incoming::Text(text) if text == "2" => {
-                // Answered, so that only the packet can be what closes it.
+                // Answer pings, so that a heartbeat timeout cannot be what closes the connection.
                 ws.send("3").await;
                 pings += 1;
                 assert!(
@@ -156,7 +158,7 @@ mod connect {
     #[tokio::test]
     async fn missing_connect_times_out() {
         let server = ConformanceServer::start(Profile::Suite).await;
-        // On a busy machine a pong may be late, which closes it sooner.
+        // On a busy machine a late pong can close the connection early, so retry.
         for _ in 0..3 {
             let start = Instant::now();
             let mut ws = open_engine(&server).await;
@@ -214,7 +216,8 @@ mod disconnect {
         assert_eq!(reply, r#"42["message-back","message to main namespace"]"#);
     }
 
-    /// It may have crossed the server's own. The reference closes the connection.
+    /// The client's DISCONNECT may have crossed one from the server. The reference closes the
+    /// connection instead.
     #[tokio::test]
     async fn disconnect_from_unjoined_namespace_is_ignored() {
         let (_server, mut ws) = server_with_client().await;
@@ -232,7 +235,7 @@ mod disconnect {
         let (_server, mut ws) = server_with_client().await;
         join(&mut ws, "/custom,", "").await;
         ws.send("41").await;
-        // The reference takes a CONNECT on the heels of a DISCONNECT for a second one.
+        // Add a round trip: the reference treats a CONNECT right after a DISCONNECT as a duplicate.
         ws.send(r#"42/custom,["message",1]"#).await;
         assert_eq!(
             ws.text_skipping_pings().await,
@@ -246,7 +249,7 @@ mod disconnect {
         let (_server, mut ws) = server_with_client().await;
         join(&mut ws, "/custom,", "").await;
         ws.send("41/custom,").await;
-        // The reference passes over an event on the heels of the DISCONNECT.
+        // Add a round trip: the reference ignores an event right after a DISCONNECT.
         ws.assert_reply(r#"42["message",1]"#, r#"42["message-back",1]"#)
             .await;
         ws.send(r#"42/custom,["message",1]"#).await;
@@ -307,7 +310,7 @@ mod events {
         join(&mut ws, "/custom,", "").await;
         ws.send(r#"42/custom,["message",1]"#).await;
         ws.send(r#"42["message",2]"#).await;
-        // `/custom` has no such handler that answers in `/`.
+        // Each reply comes back in the namespace of its event.
         assert_eq!(
             ws.text_skipping_pings().await,
             r#"42/custom,["message-back",1]"#
@@ -392,7 +395,7 @@ mod events {
     #[tokio::test]
     async fn deeply_nested_event_does_not_crash_server() {
         if is_reference() {
-            // Its recursive search for attachments overflows: ours must not.
+            // The reference overflows its stack in a recursive search for attachments.
             return;
         }
         let (mut server, mut ws) = server_with_client().await;
@@ -403,7 +406,7 @@ mod events {
             "]".repeat(depth)
         ))
         .await;
-        // Echoed or closed: both are sound.
+        // Either an echo or a close is acceptable.
         ws.recv().await;
         assert_serving(&server).await;
         server.assert_alive();

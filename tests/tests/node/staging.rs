@@ -1,4 +1,4 @@
-//! What an operator does in a week of staging, and a user on the first day.
+//! Tests for the trader's pre-production commands: `validate`, `stress`, `onboard` and `drill`.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use tidings_tests::{
     trader::{self, Exchange, Trader},
 };
 
-/// A login at the exchange, as Schwab's users have it: the token that renews it.
+/// Completes Schwab's OAuth flow at the mock exchange and returns the refresh token.
 async fn schwab_refresh_token(exchange: &Exchange) -> String {
     let address = exchange.url().replace("http://", "");
     let redirect = "client_id=program&redirect_uri=https://127.0.0.1";
@@ -29,7 +29,7 @@ async fn schwab_refresh_token(exchange: &Exchange) -> String {
         .to_owned()
 }
 
-/// A key as programs prove with it who they are, in one line.
+/// Generates a private key for client authentication, escaped to fit on one line.
 async fn private_key() -> String {
     let key = Script::python("trading/private_key.py").run().await;
     key.trim().replace('\n', "\\n")
@@ -73,7 +73,7 @@ async fn validate_tries_every_order_type_at_every_broker() {
     let open = exchange.get("/v2/orders").await;
     assert_eq!(open, json!([]), "nothing is left");
 
-    // What is not set is skipped, and says why.
+    // A broker with missing variables is skipped, with the reason.
     fs::write(file(".env"), "ALPACA_API_KEY=ann\n").expect("it can be written");
     let (_, output) = trader::run(&validate);
     assert!(
@@ -130,14 +130,14 @@ async fn onboarding_reaches_first_trade_and_notifies_discord() {
     let text: Value = serde_json::from_slice(&requests[0].body).expect("it is JSON");
     assert_eq!(text["content"], "ann: buy 1 AAPL at 100.01 (one)");
     let (is_filled, output) = buy("1000000", "two");
-    // Where it is known already how much may be bought, the broker is not asked.
+    // If the buying power is already known, the trader rejects the order without sending it.
     let was_sent = output.contains("rejected, 0 filled");
     assert!(
         !is_filled && (was_sent || output.contains("refused, 0 filled")),
         "{output}"
     );
 
-    // Killed in the middle of an order, it trades once.
+    // The drill kills the trader in the middle of an order, which must still execute once.
     let output = trader.run_ok("drill ann");
     let traded = output.matches("one share was traded, once").count();
     assert_eq!(traded, 2, "{output}");

@@ -1,4 +1,5 @@
-//! Bad settings stop a node before it listens, naming key, value and what is allowed.
+//! Tests that invalid settings stop a node before it listens, with an error that names the key, the
+//! value and what is allowed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tidings_tests::{Node, RawHttp, assert_within};
 
-/// Runs a node with those settings; it must refuse them, saying each of `said`.
+/// Asserts that a node with `settings` fails to start and logs every string in `expected`.
 async fn assert_config_rejected(settings: &[(&str, Value)], expected: &[&str]) {
     let mut node = Node::new();
     for (key, value) in settings {
@@ -142,7 +143,7 @@ mod store {
         first.connect(&alice).await;
     }
 
-    /// What a power cut leaves; sled can make it again from its log.
+    /// Truncates sled's snapshot, as a power failure would. Sled can rebuild it from its log.
     fn truncate_snapshot(sled: &Path) {
         let snapshot = std::fs::read_dir(sled)
             .expect("the store is there")

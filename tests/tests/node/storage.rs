@@ -1,4 +1,5 @@
-//! Storage that hangs or has failed: the node says so, and ends to be started anew where that helps.
+//! Tests with hung or failed storage. The node reports the problem, and exits if a restart would
+//! help.
 
 use std::time::{Duration, Instant};
 
@@ -10,24 +11,24 @@ use tidings_tests::{
     Node, RawHttp, RunningNode, RunningScript, Script, SessionCreds, SioClient, eventually,
 };
 
-/// From the moment at which storage stops until the node has ended.
+/// Maximum time from a storage hang or failure until the node exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longer than a thread may hang while its disk works.
+/// Longer than the watchdog lets the storage thread hang on a healthy disk.
 const LONG_STALL: Duration = Duration::from_secs(15);
 
-/// A node that drains as one does by default.
+/// Returns a node with the default drain settings.
 fn node() -> Node {
     Node::new()
         .config("drain.spread", "5s")
         .config("drain.deadline", "25s")
 }
 
-/// The storage thread, and the one that writes to the disk for it, as the kernel cuts its name.
+/// Names of the storage thread and its disk writer thread, as truncated by the kernel.
 const STORE_THREAD: &str = "tidings-store";
 const WRITER_THREAD: &str = "tidings-store-k";
 
-/// Has one of these threads hang, and nothing else.
+/// Suspends one thread of the node, leaving the others running.
 async fn suspend_thread(node: &RunningNode, thread: &str) -> RunningScript {
     let id = node.id().to_string();
     let mut holder = Script::python("hold_thread.py")
@@ -37,7 +38,7 @@ async fn suspend_thread(node: &RunningNode, thread: &str) -> RunningScript {
     holder
 }
 
-/// A client of whom all that is to be stored is.
+/// Connects a client and waits for a trade to reach it, so that its pending writes are done.
 async fn client_with_persisted_state(node: &RunningNode, session: &SessionCreds) -> SioClient {
     let mut client = node.connect(session).await;
     client.call("subscribe:trades", Value::Null).await;
@@ -58,7 +59,7 @@ async fn wait_until_stuck(node: &RunningNode) {
     .await;
 }
 
-/// What detailed health says of storage.
+/// Returns the `storage` section of the detailed health report.
 async fn storage_health(node: &RunningNode) -> String {
     let health = node.health().await;
     health["storage"].to_string()
@@ -118,7 +119,7 @@ async fn hung_disk_does_not_disconnect_clients() {
     let node = node().start().await;
     let alice = node.session("alice").await;
     let mut client = client_with_persisted_state(&node, &alice).await;
-    // Whoever writes to a pipe waits until somebody reads it.
+    // Make the disk probe hang: writing to a FIFO blocks until it has a reader.
     let probe = node.data_dir().join("store/probe");
     mkfifoat(CWD, &probe, Mode::RWXU).expect("the store's folder can be written");
     let mut holder = suspend_thread(&node, STORE_THREAD).await;
@@ -148,13 +149,13 @@ async fn reads_succeed_while_writes_hang() {
     let probe = node.data_dir().join("store/probe");
     mkfifoat(CWD, &probe, Mode::RWXU).expect("the store's folder can be written");
     let mut holder = suspend_thread(&node, WRITER_THREAD).await;
-    // More than may wait at once.
+    // More logins than the store's queue holds.
     let login = || node.api("POST", "/api/v1/sessions", json!({"userId": "bob"}));
     let logins = futures_util::future::join_all((0..1100).map(|_| login()));
     let result = tokio::time::timeout(Duration::from_secs(3), logins).await;
     assert!(result.is_err(), "they cannot be kept");
     node.connect(&alice).await;
-    // They are not waited for without end.
+    // Blocked writes eventually time out.
     tokio::time::sleep(LONG_STALL).await;
     assert_eq!(login().await.0, 503);
     assert_eq!(health(&node).await, (200, json!("degraded")));
@@ -164,12 +165,12 @@ async fn reads_succeed_while_writes_hang() {
         "{storage_health}"
     );
     node.connect(&alice).await;
-    // A logout counts at once, though nobody knows yet whether it lasts.
+    // A logout takes effect immediately, even though it is not yet durable.
     let path = format!("/api/v1/sessions/{}", carol.session_id);
     assert_eq!(node.api("DELETE", &path, Value::Null).await.0, 503);
     let refused = node.client().auth(carol.auth()).connect().await;
     assert!(refused.is_err(), "her session has ended");
-    // A recoverable room has files of its own.
+    // Recoverable rooms still work, since the journal has its own files.
     node.post_trade("alice", json!({"n": 2})).await;
     client.expect("trade:executed").await;
 
@@ -199,7 +200,7 @@ async fn process_pause_is_not_mistaken_for_storage_hang() {
 
 #[tokio::test]
 async fn node_exits_when_storage_fails() {
-    // The system's signal for it would end a process that does not ignore it.
+    // Ignore SIGXFSZ, which would otherwise kill the process at the file size limit.
     let ignore_sigxfsz = "trap '' XFSZ; exec \"$0\" \"$@\"";
     let start = Instant::now();
     let mut node = node()
@@ -207,7 +208,7 @@ async fn node_exits_when_storage_fails() {
         .start()
         .await;
     let alice = node.session("alice").await;
-    // From here on its files cannot grow, while small ones can be made.
+    // Limit the file size, so that the store cannot grow but small files can still be created.
     let limit = Rlimit {
         current: Some(64 << 10),
         maximum: None,
@@ -225,7 +226,8 @@ async fn node_exits_when_storage_fails() {
         .wait_for_exit(EXIT_TIMEOUT - limited_at.elapsed())
         .await;
     assert_eq!(status.code(), Some(1), "{}", node.log());
-    // One that fails at each start must not cost a core.
+    // The exit is delayed, so that a node that fails on every start does not spin in a restart
+    // loop.
     let uptime = start.elapsed();
     assert!(uptime > Duration::from_secs(12), "it lived for {uptime:?}");
     node.start_again().await;

@@ -1,4 +1,4 @@
-//! What a node tells systemd, and the sockets that systemd hands to it.
+//! Tests for systemd integration: readiness notifications, the watchdog and socket activation.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn watchdog_is_fed_only_while_all_shards_respond() {
         .args([&*id, "shard-1"])
         .start();
     holder.wait_for_line("held").await;
-    // A round that had begun before may still be told.
+    // Discard notifications from a check that started before the shard was suspended.
     let _ = manager.next_within(WATCHDOG_TIMEOUT / 2).await;
     while manager.next_within(Duration::ZERO).await.is_some() {}
     let notification = manager
@@ -70,19 +70,19 @@ async fn socket_activation_serves_queued_clients() {
         "--fdname=public",
     ];
     let wrapper = [&activate[..], &["-E", &key]].concat();
-    // The harness's own address for clients is not used: the socket is.
+    // The inherited socket takes precedence over the harness's configured address.
     let mut node = Node::new().wrapper(&wrapper).launch();
     eventually("the port is open", async || {
         tokio::net::TcpStream::connect(&address).await.is_ok()
     })
     .await;
-    // Nothing runs but whoever holds the socket; the request waits for the node.
+    // Only the activator is running, so the request waits in the accept queue for the node.
     let (health, ()) = tokio::join!(
         RawHttp::get(&address, "/health"),
         node.wait_until_listening()
     );
     assert_eq!(node.public(), address);
-    // Answered as soon as it takes clients.
+    // The node may respond before it is ready.
     assert!([200, 503].contains(&health.status), "{}", health.status);
     let alice = node.session("alice").await;
     let mut client = node.connect(&alice).await;

@@ -1,4 +1,4 @@
-//! The files for systemd, as far as they can be judged without one that runs.
+//! Static checks of the systemd unit files, which need no running systemd.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ fn unit_path(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// The last value of each setting of a unit.
+/// Parses a unit file, keeping the last value of each setting.
 fn unit_settings(name: &str) -> BTreeMap<String, String> {
     let text = std::fs::read_to_string(unit_path(name)).expect("it is there");
     let pairs = text.lines().filter_map(|line| line.split_once('='));
@@ -28,7 +28,7 @@ fn unit_settings(name: &str) -> BTreeMap<String, String> {
 #[test]
 fn services_pass_systemd_security_analysis() {
     let mut analyze = Command::new("systemd-analyze");
-    // In tenths: 1.5.
+    // The threshold is in tenths, so this allows an exposure score of 1.5.
     analyze.args(["security", "--offline=yes", "--threshold=15", "--no-pager"]);
     let services = SERVICES.map(unit_path);
     let output = analyze.args(services).output();
@@ -63,6 +63,6 @@ fn services_always_restart_except_on_config_error() {
 
 #[test]
 fn service_can_read_boot_id() {
-    // The store reads /proc/sys to tell a crash of the process from one of the machine.
+    // The store reads `/proc/sys` to distinguish a process crash from a machine crash.
     assert!(!unit_settings("tidings.service").contains_key("ProcSubset"));
 }

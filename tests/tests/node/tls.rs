@@ -1,4 +1,4 @@
-//! The public listener with a certificate: every kind of client, and those who speak no TLS.
+//! Tests for TLS on the public listener, including non-TLS traffic and invalid certificates.
 
 use serde_json::{Value, json};
 use tidings_tests::{Certificate, EngineWs, Node, RawHttp, RunningNode, Script};
@@ -88,7 +88,7 @@ async fn invalid_certificate_prevents_startup() {
     }
 }
 
-/// Of X.509 version 1, as `openssl x509 -req` makes one without extensions.
+/// An X.509 version 1 certificate, as `openssl x509 -req` creates when given no extensions.
 const X509_V1_CERT: &str = "-----BEGIN CERTIFICATE-----
 MIIBJTCBywIUD4VVO2WLTtQU+3EKkNJaq7jFnaIwCgYIKoZIzj0EAwIwFDESMBAG
 A1UEAwwJbG9jYWxob3N0MCAXDTI2MTEyNzExNDMyN1oYDzIxMjYxMTAzMTE0MzI3

@@ -1,4 +1,5 @@
-//! Orders that are carried out once, and told once, whatever dies or is away meanwhile.
+//! Tests that each order is executed and reported exactly once despite trader crashes, broker
+//! faults and offline clients.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,8 +23,8 @@ cases! {
     thousand_orders_survive_thousand_crashes: run_with_crashes(1_000, 1),
 }
 
-/// Places orders at an exchange that fails in all its ways, and kills the executor after each `nth`; its user's
-/// browser is offline now and then.
+/// Places orders at an exchange with all faults enabled, killing the trader after every
+/// `crash_every` orders. The user's browser goes offline intermittently.
 async fn run_with_crashes(orders: usize, crash_every: usize) {
     let (node, exchange, mut trader, _ann) = setup_with_cash("1000000").await;
     for fault in [
@@ -45,7 +46,7 @@ async fn run_with_crashes(orders: usize, crash_every: usize) {
     let crash_loop = async {
         place_orders(&mut trader, orders, crash_every).await;
         loop {
-            // Long enough to get something done.
+            // Let the trader make progress between crashes.
             tokio::time::sleep(Duration::from_secs(1)).await;
             trader.kill_and_restart().await;
         }
@@ -68,7 +69,7 @@ async fn place_orders(trader: &mut Trader, orders: usize, crash_every: usize) {
     for number in 0..orders {
         let order = json!({"id": number.to_string(), "symbol": "AAPL", "side": "buy", "type": "market",
                            "quantity": SHARES_PER_ORDER, "validFor": 3600});
-        // Who gets no answer asks again.
+        // Retry until the trader responds.
         loop {
             if let Some((status, order)) =
                 trader.request("POST", "accounts/ann/orders", &order).await
@@ -78,7 +79,7 @@ async fn place_orders(trader: &mut Trader, orders: usize, crash_every: usize) {
             }
         }
         if number % crash_every == 0 {
-            // At another step each time.
+            // Vary the delay, so that each crash hits a different step.
             let delay = Duration::from_micros(number as u64 * 997 % 20_000);
             tokio::time::sleep(delay).await;
             trader.kill_and_restart().await;
@@ -86,7 +87,7 @@ async fn place_orders(trader: &mut Trader, orders: usize, crash_every: usize) {
     }
 }
 
-/// Each share is told once, and in order.
+/// Asserts that the browser receives every fill exactly once and in order.
 async fn expect_each_fill_once(browser: &mut RunningScript, orders: usize) {
     let (mut filled, mut trades) = (BTreeMap::<String, f64>::new(), BTreeSet::new());
     while filled.values().sum::<f64>() < SHARES_PER_ORDER * orders as f64 {
@@ -101,7 +102,7 @@ async fn expect_each_fill_once(browser: &mut RunningScript, orders: usize) {
     assert_eq!(filled.len(), orders);
 }
 
-/// How many orders the exchange has; all must be filled.
+/// Returns the number of orders at the exchange, asserting that all are filled.
 async fn count_filled_orders(exchange: &Exchange) -> usize {
     let (mut count, mut until) = (0, String::new());
     loop {

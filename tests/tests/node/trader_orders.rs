@@ -1,4 +1,4 @@
-//! Orders that go to a broker, and users that are told what becomes of them.
+//! Tests for the trader: placing orders at a broker and notifying users of the outcome.
 
 use std::time::Duration;
 
@@ -8,12 +8,13 @@ use tidings_tests::{
     trader::{Exchange, HOOK_SECRET, Trader},
 };
 
-/// A node, an exchange, the executor between them, and ann, who listens.
+/// Starts a node, a mock exchange and a trader. Also returns ann's client, subscribed to her
+/// trades.
 async fn setup() -> (RunningNode, Exchange, Trader, SioClient) {
     setup_with_cash("100000").await
 }
 
-/// The same, and so much money.
+/// Like `setup`, with `cash` as the account's starting balance.
 pub(crate) async fn setup_with_cash(cash: &str) -> (RunningNode, Exchange, Trader, SioClient) {
     let args = ["--rate", "0", "--cash", cash];
     let (node, exchange) = tokio::join!(Node::new().start(), Exchange::start(&args));
@@ -24,7 +25,8 @@ pub(crate) async fn setup_with_cash(cash: &str) -> (RunningNode, Exchange, Trade
     (node, exchange, trader, ann)
 }
 
-/// What is told of a trade next. That an order waits may be said at any time.
+/// Asserts that the next event is `event` and returns its payload. Skips `account:notice` events,
+/// which can arrive at any time.
 pub(crate) async fn expect_trade_event(ann: &mut SioClient, event: &str) -> Value {
     loop {
         let next = ann.next_event().await;
@@ -35,7 +37,7 @@ pub(crate) async fn expect_trade_event(ann: &mut SioClient, event: &str) -> Valu
     }
 }
 
-/// The next notice of this kind, whatever else is told before.
+/// Returns the next `account:notice` of the given kind, skipping all other events.
 pub(crate) async fn expect_notice(ann: &mut SioClient, kind: &str) -> Value {
     loop {
         let next = ann.next_event().await;
@@ -45,7 +47,7 @@ pub(crate) async fn expect_notice(ann: &mut SioClient, kind: &str) -> Value {
     }
 }
 
-/// The next shares that were traded, all of an order.
+/// Asserts that the next fills belong to `order` and add up to `quantity`.
 pub(crate) async fn expect_fills(ann: &mut SioClient, order: &str, quantity: f64) {
     let mut sum = 0.0;
     while sum < quantity {
@@ -56,7 +58,7 @@ pub(crate) async fn expect_fills(ann: &mut SioClient, order: &str, quantity: f64
     }
 }
 
-/// Waits until an order is in this state.
+/// Waits until `order` is in `state`.
 pub(crate) async fn wait_for_state(trader: &Trader, order: &str, state: &str) {
     let (description, path) = (format!("{order} is {state}"), format!("orders/{order}"));
     let has_state = |order: &Value| order["state"] == state;
@@ -76,7 +78,7 @@ async fn order_is_filled_and_user_is_notified() {
             break;
         }
     }
-    // The same name is the same order.
+    // Order ids are idempotent: repeating one does not place a second order.
     trader.order("one", "buy 2 AAPL");
     let order =
         json!({"id": "one", "symbol": "AAPL", "side": "sell", "type": "market", "quantity": 2});
@@ -117,7 +119,7 @@ async fn orders_can_be_canceled_rejected_and_halted() {
     let failed = expect_trade_event(&mut ann, "trade:failed").await;
     assert_eq!(failed["reason"], "the broker says: canceled");
 
-    // A halt outlasts a restart. What has an order is still canceled.
+    // A halt survives a restart, and open orders can still be canceled during it.
     trader.order("open", "buy 1 AAPL --limit 90");
     wait_for_state(&trader, "open", "working").await;
     trader.run_ok("halt");
@@ -167,7 +169,7 @@ async fn order_can_be_replaced() {
     expect_fills(&mut ann, "one", 5.0).await;
     let (accepted, output) = trader.command(change);
     assert!(!accepted && output.contains("it has ended"), "{output}");
-    // What was asked for at first is still the same order.
+    // Retrying the original request still matches the replaced order.
     trader.order("one", "buy 3 AAPL --limit 90");
     let sent = exchange.get("/v2/orders?status=all&direction=asc").await;
     let sent = sent.as_array().expect("a list").iter();
@@ -176,7 +178,7 @@ async fn order_can_be_replaced() {
     assert!(trader.run_ok("why one").contains("  replace "));
 }
 
-/// An order at the exchange, by ann's name for it.
+/// Fetches an order from the exchange by its client order id.
 async fn broker_order(exchange: &Exchange, name: &str) -> Value {
     let path = format!("/v2/orders:by_client_order_id?client_order_id={name}");
     exchange.get(&path).await
@@ -185,7 +187,7 @@ async fn broker_order(exchange: &Exchange, name: &str) -> Value {
 #[tokio::test]
 async fn changes_made_in_broker_app_are_reconciled() {
     let (_node, exchange, trader, mut ann) = setup().await;
-    // Orders that were made there are shown, and left alone.
+    // External orders are listed but cannot be canceled.
     let order = json!({"symbol": "MSFT", "side": "buy", "type": "limit", "qty": "1", "limit_price": "1",
                        "time_in_force": "day"});
     let other = exchange.request("POST", "/v2/orders", order).await;
@@ -197,7 +199,7 @@ async fn changes_made_in_broker_app_are_reconciled() {
     let id = other["id"].as_str().expect("it has an id");
     assert!(!trader.command(&format!("order cancel {id}")).0);
 
-    // An order of which a part is filled is replaced there: each share is told once.
+    // Replace a partially filled order at the broker. Each share must be reported once.
     exchange
         .inject_fault(json!({"fault": "part_fill", "ms": 600_000}))
         .await;
@@ -213,7 +215,7 @@ async fn changes_made_in_broker_app_are_reconciled() {
     expect_fills(&mut ann, "part", 900.0).await;
     wait_for_state(&trader, "part", "filled").await;
 
-    // Without its stop, a position needs somebody's eyes.
+    // The user is warned when a position loses its stop.
     trader.order("bare", "buy 2 AAPL --take-profit 150 --stop-loss 50");
     expect_fills(&mut ann, "bare", 2.0).await;
     wait_for_state(&trader, "bare.loss", "working").await;
@@ -277,7 +279,7 @@ async fn users_manage_orders_over_socket_io() {
         true
     );
 
-    // All of it at once.
+    // Flatten cancels all orders and closes all positions.
     let bought =
         json!({"id": "held", "symbol": "AAPL", "side": "buy", "type": "market", "quantity": 3});
     assert_eq!(ann.call("order:place", bought).await["ok"], true);

@@ -1,4 +1,4 @@
-//! The default channels: portfolio, trades and the watchlist.
+//! Tests for the default channels: portfolio, trades and watchlist.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Socket.IO's official client over WebTransport, in Chromium; and one that does not read.
+//! Tests for WebTransport, using the official client in Chromium and a raw QUIC client.
 
 use std::time::Duration;
 
@@ -9,10 +9,11 @@ use wtransport::{
     ClientConfig, Connection, Endpoint, RecvStream, SendStream, endpoint::endpoint_side::Client,
 };
 
-/// Longer than a busy machine takes for any of this.
+/// Timeout for each step, generous because the machine may be busy.
 const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A node with the certificate, and the ports by which clients and their relay reach it over UDP.
+/// Returns a node that listens for QUIC, and the browser script's arguments: page URL, certificate
+/// path and QUIC port.
 fn node(certificate: &Certificate) -> (Node, [String; 3]) {
     let (public, quic) = (port::free(), port::free());
     let node = Node::new()
@@ -63,7 +64,7 @@ async fn client_recovers_after_node_crash() {
     page.wait_for_success().await;
 }
 
-/// A client of QUIC alone, which says that it is there for as long as it is kept.
+/// A bare WebTransport client that sends QUIC keep-alives until it is dropped.
 struct RawQuicClient {
     endpoint: Endpoint<Client>,
     url: String,
@@ -82,12 +83,12 @@ impl RawQuicClient {
         }
     }
 
-    /// Connects to the root namespace; nothing if the node refuses the connection.
+    /// Connects to the main namespace. Returns `None` if the node rejects the connection.
     async fn connect(&self) -> Option<(Connection, SendStream, RecvStream)> {
         let session = self.endpoint.connect(&self.url).await.ok()?;
         let stream = session.open_bi().await.expect("streams are allowed");
         let (mut send, mut receive) = stream.await.expect("streams are allowed");
-        // Engine.IO's first packet, and Socket.IO's CONNECT.
+        // An Engine.IO open packet, followed by a Socket.IO CONNECT.
         send.write_all(b"\x010\x0240").await.expect("it is there");
         let mut received = Vec::new();
         while !received.windows(3).any(|part| part == b"40{") {
@@ -98,7 +99,8 @@ impl RawQuicClient {
     }
 }
 
-/// It acknowledges packets and says that it is there, so QUIC alone would keep it for ever.
+/// The client still acknowledges packets and sends keep-alives, so QUIC's idle timeout would never
+/// close it.
 #[tokio::test]
 async fn client_that_does_not_read_is_closed() {
     let certificate = Certificate::new();
@@ -131,7 +133,7 @@ async fn session_without_handshake_times_out() {
     drop(node);
 }
 
-/// Each takes two open files, of which the node keeps 256 for itself.
+/// Each client uses two file descriptors, and the node reserves 256 for itself.
 #[tokio::test]
 async fn client_count_is_bounded_by_open_file_limit() {
     let certificate = Certificate::new();

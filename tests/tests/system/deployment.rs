@@ -1,4 +1,4 @@
-//! `tidings-deploy` with the real commands.
+//! Tests `tidings-deploy` against a real systemd.
 
 use crate::installation::Installation;
 
@@ -15,7 +15,8 @@ const DEPLOY_COMMAND: [&str; 5] = [
 async fn deploys_environment_and_rolls_back_bad_one() {
     let site = Installation::started();
     let alice = site.session("alice").await;
-    // The API key is a credential; the other is read as systemd reads it.
+    // The API key comes from a credential. This value checks that the file is parsed as systemd
+    // parses it.
     let valid = "SESSION_SECRET=\"0123456789\\\\abcdef\"\r\n";
     site.machine.write("/root/staging", valid);
     let printed = site.machine.run(&DEPLOY_COMMAND).expect_success();
@@ -28,7 +29,7 @@ async fn deploys_environment_and_rolls_back_bad_one() {
     assert!(backups.contains("before-"), "{backups}");
     site.subscribe_to_trades(&alice).await;
 
-    // Sound by itself; but nobody can listen there.
+    // Valid settings, but the address cannot be bound.
     let bad = format!("{valid}TIDINGS_LISTEN__PUBLIC=192.0.2.1:8080\n");
     site.machine.write("/root/staging", &bad);
     let result = site.machine.run(&DEPLOY_COMMAND);

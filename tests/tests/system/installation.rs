@@ -1,4 +1,4 @@
-//! A machine on which the package is installed and configured as its documentation says.
+//! Test fixture: a container with the package installed and configured as documented.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -7,28 +7,29 @@ use serde_json::{Value, json};
 use tidings_tests::sio::Connector;
 use tidings_tests::{Machine, RawHttp, SessionCreds, SioClient, machine};
 
-/// The version of the package that is installed first.
+/// Package version that is installed first.
 pub(crate) const INITIAL_VERSION: &str = "0.1.0-1";
 
-/// The version that it is upgraded to.
+/// Package version to upgrade to.
 pub(crate) const UPGRADE_VERSION: &str = "99.0.0-1";
 
-/// A key with all scopes; systemd hands it over as a credential.
+/// API key with all scopes, passed as a systemd credential.
 pub(crate) const SITE_API_KEY: &str = "a key for the whole site";
 
-/// How long the service may take for anything.
+/// Timeout for any operation of the service.
 pub(crate) const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A machine with a node.
+/// A container with the node's package installed.
 pub(crate) struct Installation {
     pub(crate) machine: Machine,
-    /// Where clients connect, and backends.
+    /// Addresses of the public and private listeners.
     pub(crate) public: String,
     pub(crate) private: String,
 }
 
 impl Installation {
-    /// Installed into a clean root, booted, configured, and not started.
+    /// Installs the package into a fresh container, boots it, and configures the node without
+    /// starting it.
     pub(crate) fn new() -> Installation {
         let mut machine = Machine::new();
         let package = machine.copy_package(&machine::package(INITIAL_VERSION));
@@ -49,7 +50,7 @@ impl Installation {
         site
     }
 
-    /// The same, and started.
+    /// Like `Installation::new`, and starts the service.
     pub(crate) fn started() -> Installation {
         let site = Installation::new();
         site.machine
@@ -58,12 +59,12 @@ impl Installation {
         site
     }
 
-    /// Changes a text in the configuration file.
+    /// Sets a string value in the configuration file.
     pub(crate) fn set(&self, key: &str, value: &str) {
         self.set_raw(key, &format!("\"{value}\""));
     }
 
-    /// Changes the first setting of that name in the configuration file.
+    /// Sets the first setting called `key` in the configuration file to a raw TOML value.
     pub(crate) fn set_raw(&self, key: &str, value: &str) {
         let path = "/etc/tidings/tidings.toml";
         let text = self.machine.read(path);
@@ -74,19 +75,19 @@ impl Installation {
         self.machine.write(path, &new);
     }
 
-    /// `systemctl`, which has to go well.
+    /// Runs `systemctl`, asserts success, and returns its output.
     pub(crate) fn systemctl(&self, arguments: &[&str]) -> String {
         self.machine
             .run(&[&["systemctl"], arguments].concat())
             .expect_success()
     }
 
-    /// Whether the service is `active`, `inactive`, `failed`…
+    /// Returns the unit's `ActiveState`, such as `active`, `inactive` or `failed`.
     pub(crate) fn state(&self) -> String {
         self.machine.property("tidings", "ActiveState")
     }
 
-    /// A request to the private API.
+    /// Sends a request to the private API, and returns the status and JSON body.
     pub(crate) async fn api(&self, method: &str, path: &str, body: Value) -> (u16, Value) {
         let key = format!("Bearer {SITE_API_KEY}");
         let headers = [
@@ -101,7 +102,7 @@ impl Installation {
         (response.status, response.json())
     }
 
-    /// A session of a user.
+    /// Creates a session for `user`.
     pub(crate) async fn session(&self, user: &str) -> SessionCreds {
         let (status, response) = self
             .api("POST", "/api/v1/sessions", json!({"userId": user}))
@@ -113,7 +114,7 @@ impl Installation {
         }
     }
 
-    /// A client of a user, which follows the user's trades.
+    /// Connects a client and subscribes it to its user's trades.
     pub(crate) async fn subscribe_to_trades(&self, session: &SessionCreds) -> SioClient {
         let connector = Connector::to(&self.public).auth(session.auth());
         let client = connector.connect().await;
@@ -123,7 +124,7 @@ impl Installation {
         client
     }
 
-    /// A trade of a user.
+    /// Reports trade number `n` for `user`.
     pub(crate) async fn post_trade(&self, user: &str, n: u64) {
         let path = format!("/api/v1/users/{user}/trades/executed");
         let (status, response) = self.api("POST", &path, json!({"n": n})).await;
@@ -131,7 +132,7 @@ impl Installation {
     }
 }
 
-/// An address that nobody uses; taken by the node in a moment.
+/// Returns a loopback address that is currently unused.
 pub(crate) fn free_address() -> String {
     let socket = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     socket.local_addr().expect("it is bound").to_string()

@@ -1,5 +1,6 @@
-//! The package on a whole machine: installed, run by a real systemd, upgraded, removed. Long, and in
-//! need of root, so all of it is left to `tests/run --long`, which builds the packages first.
+//! System tests: the Debian packages are installed, run by a real systemd, upgraded and removed in
+//! a container. They are slow and need root, so only `tests/run --long` runs them, after building
+//! the packages.
 
 mod deployment;
 mod installation;

@@ -1,5 +1,5 @@
-//! A thousand connected clients through `systemctl restart`: all are back, and none has missed a
-//! trade or seen one twice.
+//! Tests `systemctl restart` with a thousand connected clients: all reconnect, and none misses a
+//! trade or receives one twice.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use crate::installation::Installation;
 
 const CLIENT_COUNT: usize = 1000;
 
-/// Trades of each user before the restart, and as many while it happens and after.
+/// Number of trades per user before the restart, and again after it.
 const TRADES_PER_PHASE: u64 = 3;
 
-/// How long all may take to be back: the recovery window.
+/// Time allowed for all clients to reconnect, equal to the recovery window.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A user and what it has seen.
+/// One user's client and its progress.
 struct Subscriber {
     session: SessionCreds,
     client: Option<SioClient>,
@@ -27,7 +27,7 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    /// Takes in trades until all are there, coming back as often as need be.
+    /// Receives `total` trades in order, reconnecting as often as needed.
     async fn receive_trades(mut self, public: Arc<str>, total: u64) -> Subscriber {
         while self.received < total {
             let mut client = self.client.take().expect("it is connected");
@@ -57,7 +57,7 @@ impl Subscriber {
         let connector = connector.recover(recovery);
         let mut backoff = Duration::from_millis(200);
         loop {
-            // As clients do: refused or turned away for now, they try again a little later.
+            // Retry with exponential backoff, as real clients do.
             if let Ok(client) = connector.connect().await {
                 assert!(client.recovered(), "{}", self.session.user_id);
                 return client;

@@ -1,10 +1,10 @@
-//! Installing, upgrading, removing.
+//! Tests of installing, upgrading and removing the package.
 
 use tidings_tests::{Machine, RawHttp, machine};
 
 use crate::installation::{INITIAL_VERSION, Installation, SERVICE_TIMEOUT, UPGRADE_VERSION};
 
-/// What of the package's may be on a machine, and what the node has written there.
+/// Lists the files that the package or the node may have left behind.
 const FIND_LEFTOVERS_COMMAND: &str = "find / -xdev \\( -path /proc -o -path /root -o -path /var/lib/dpkg \
                       -o -path /var/log -o -path /sys \\) -prune -o -name '*tidings*' -print";
 
@@ -16,7 +16,7 @@ async fn package_instructions_yield_running_node() {
     let output = machine
         .run(&["dpkg", "--install", &package])
         .expect_success();
-    // The commands that it says to type are those that are typed below.
+    // The package must print the commands that this test runs below.
     assert!(output.contains("  tidings check\n"), "{output}");
     assert!(
         output.contains("systemctl enable --now tidings"),
@@ -72,7 +72,7 @@ async fn package_instructions_yield_running_node() {
         "it runs as its own user"
     );
     assert_ne!(uid, "0");
-    // Root's commands are done as the node would do them, and so are its files.
+    // Commands run by root switch to the node's user, so they create no root-owned files.
     let create = ["tidings", "key", "create", "shop", "--scope", "emit"];
     assert!(machine.run(&create).expect_success().contains("tk_"));
     machine
@@ -106,7 +106,7 @@ async fn upgrade_preserves_config_data_and_service_state() {
     assert_ne!(site.machine.main_pid("tidings"), before, "the new one runs");
     assert_eq!(site.machine.read("/etc/tidings/tidings.toml"), settings);
     site.subscribe_to_trades(&alice).await;
-    // One that was stopped stays so.
+    // A stopped service stays stopped.
     site.systemctl(&["stop", "tidings"]);
     site.machine
         .run(&["dpkg", "--install", &package])
@@ -138,7 +138,7 @@ async fn upgrade_with_invalid_config_leaves_node_running() {
     );
     assert_eq!(site.state(), "active");
     assert_eq!(site.machine.main_pid("tidings"), before);
-    // As it says.
+    // Follow the advice in the message.
     site.machine.write(path, &settings);
     site.systemctl(&["restart", "tidings"]);
     assert_ne!(site.machine.main_pid("tidings"), before);
@@ -167,7 +167,7 @@ async fn remove_keeps_data_and_purge_deletes_it() {
         .machine
         .run(&["sh", "-c", FIND_LEFTOVERS_COMMAND])
         .expect_success();
-    // The operator's own.
+    // Credentials belong to the operator, not to the package.
     let left: Vec<_> = left
         .lines()
         .filter(|path| !path.starts_with("/etc/credstore/"))

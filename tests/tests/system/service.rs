@@ -1,4 +1,4 @@
-//! The unit under a real systemd: watchdog, reload, credentials, sockets, stop.
+//! Tests of the systemd unit: watchdog, reload, credentials, socket activation, and stop.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::installation::{Installation, SERVICE_TIMEOUT};
 async fn watchdog_restarts_stuck_node_without_losing_events() {
     let site = Installation::new();
     let drop_in = "/etc/systemd/system/tidings.service.d/watchdog.conf";
-    // The same with less patience.
+    // Shorten the watchdog timeout.
     site.machine.write(drop_in, "[Service]\nWatchdogSec=4\n");
     site.systemctl(&["daemon-reload"]);
     site.systemctl(&["start", "tidings"]);
@@ -136,12 +136,12 @@ async fn socket_activation_queues_clients_during_restart() {
     site.systemctl(&["start", "tidings.socket"]);
     assert_eq!(site.state(), "inactive");
     let low = "127.0.0.1:443";
-    // It starts the node, which answers.
+    // The first connection starts the node.
     let health = RawHttp::get(low, "/health").await;
     assert!([200, 503].contains(&health.status), "{}", health.text());
     site.machine
         .eventually(&["systemctl", "is-active", "tidings"], SERVICE_TIMEOUT);
-    // Nobody is turned away while it restarts, and no answer is lost.
+    // No connection is refused and no response is lost during a restart.
     let restart = async {
         let machine = &site.machine;
         tokio::task::block_in_place(|| {
@@ -197,7 +197,7 @@ async fn killed_node_restarts_without_losing_events() {
                  systemctl is-active tidings";
     site.machine
         .eventually(&["sh", "-c", restarted_once], SERVICE_TIMEOUT);
-    // Under the unit's protection the store must still see that the machine has not crashed.
+    // Even in the unit's sandbox, the store must detect that the machine did not reboot.
     let client = Connector::to(&site.public)
         .auth(alice.auth())
         .recover(&recovery);

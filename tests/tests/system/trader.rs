@@ -1,4 +1,4 @@
-//! The executor as a service.
+//! Tests the trader as a systemd service.
 
 use serde_json::json;
 use tidings_tests::{RawHttp, eventually, machine, trader::Exchange};
@@ -24,7 +24,7 @@ async fn package_instructions_yield_running_trader() {
         .machine
         .run(&["dpkg", "--install", &package])
         .expect_success();
-    // The commands that it says to type are those that are typed below.
+    // The package must print the commands that this test runs below.
     let check = [
         "runuser",
         "-u",
@@ -68,7 +68,7 @@ async fn package_instructions_yield_running_trader() {
     let check = ["env", "ALPACA_SECRET_KEY=secret", "tidings-trader", "check"];
     let output = site.machine.run(&check).expect_success();
     assert!(output.contains("gateway: good"), "{output}");
-    // The service sees it under the name that its unit gives it.
+    // The service sees the credential under the name that its unit assigns.
     let settings = settings.replace(credential, "api_key");
     site.machine.write(CONFIG_PATH, &settings);
     site.machine
@@ -78,7 +78,7 @@ async fn package_instructions_yield_running_trader() {
     assert!(printed.contains("✓ healthy"), "{printed}");
     site.systemctl(&["enable", "--now", "tidings-trader"]);
 
-    // An order outlives the program that has taken it.
+    // An order survives a crash of the trader.
     let order = json!({"id": "one", "symbol": "AAPL", "side": "buy", "type": "limit", "quantity": 1,
                        "limitPrice": 90});
     let headers = [(

@@ -1,4 +1,4 @@
-//! The work on an account's orders: does each next step at the broker.
+//! Executes the book's scheduled order actions at the broker.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl AccountWorker {
-    /// Does what comes next, or waits for it.
+    /// Runs the next action, or waits until one is due or the book changes.
     pub(super) async fn run_next_action(&self) -> Result<(), JournalWriteError> {
         let changed = self.changed.notified();
         tokio::pin!(changed);
@@ -35,10 +35,11 @@ impl AccountWorker {
         Ok(())
     }
 
-    /// Does what comes next; an order is sent only if it is the one that was looked at.
+    /// Performs the next action. An order is sent only if it is `checked_id`, the one that passed
+    /// the pre-send check.
     async fn perform_action(&self, checked_id: &str) -> Result<(), JournalWriteError> {
         let now = now_ms();
-        // What is decided is in the journal before anything else can be.
+        // Queue the decision for the journal under the lock, so that no other event precedes it.
         let (id, action, order, written) = {
             let mut book = self.book();
             let NextAction::Run(id, action) = book.next_action(now) else {
@@ -81,7 +82,7 @@ impl AccountWorker {
                 Some(error) => error,
                 None => return Ok(()),
             },
-            // The disk was slow, or somebody quick.
+            // The order may have expired or been canceled during the journal write.
             OrderAction::Send if !self.may_still_send(&id) => return Ok(()),
             OrderAction::Send => match self.broker.send_order(&order).await {
                 Ok(report) => return self.record_report(&id, Some(report)).await,
@@ -104,7 +105,7 @@ impl AccountWorker {
                         BrokerError::ActionRequired { .. } => {
                             OrderEvent::Unsent(error.user_message())
                         }
-                        // The broker's word that it has done nothing.
+                        // The broker definitely did not process the request.
                         BrokerError::RateLimited(_) | BrokerError::Unauthorized(_)
                             if !order.capabilities.has_idempotent_orders =>
                         {
@@ -139,7 +140,7 @@ impl AccountWorker {
                 };
                 match self.broker.poll_order(&predecessor, &HashSet::new()).await {
                     Ok(report) => return self.record_predecessor_report(&id, index, report).await,
-                    // Nothing more can be said of it.
+                    // The predecessor cannot be identified, so count it as polled.
                     Err(BrokerError::Ambiguous(_) | BrokerError::DuplicateClientId) => {
                         return self.record_predecessor_report(&id, index, None).await;
                     }
@@ -160,12 +161,12 @@ impl AccountWorker {
                 }
             }
             OrderAction::Cancel => {
-                // Without an id, a broker may take it for all orders.
+                // A broker might treat an empty id as all orders.
                 let Some(report) = order.last_report.filter(|report| !report.id.is_empty()) else {
                     return Ok(());
                 };
                 match self.broker.cancel_order(&report.id).await {
-                    // If it cannot be canceled, the next look says why.
+                    // If the cancel is rejected, the next poll shows why.
                     Ok(()) | Err(BrokerError::Rejected(_)) => return Ok(()),
                     Err(error) => error,
                 }
@@ -175,7 +176,7 @@ impl AccountWorker {
         Ok(())
     }
 
-    /// Takes in what the broker has of an order that another one was before.
+    /// Records the result of polling a predecessor.
     async fn record_predecessor_report(
         &self,
         id: &str,
@@ -187,7 +188,8 @@ impl AccountWorker {
         self.record_if(id, apply).await.map(drop)
     }
 
-    /// What the broker has of other orders, where it cannot tell them, or their exits, apart.
+    /// Returns the broker ids of known orders, if they are needed to identify this order or its
+    /// exits.
     fn claimed_broker_ids(&self, order: &Order) -> HashSet<String> {
         let has_all_legs = |report: &OrderReport| !order.has_exits() || !report.legs.is_empty();
         let has_client_id = order.capabilities.has_idempotent_orders;
@@ -205,7 +207,7 @@ impl AccountWorker {
         order.is_some_and(|order| book.may_send_order(order) && order.may_be_sent(now_ms()))
     }
 
-    /// Takes in what the broker has.
+    /// Records the broker's report of an order, or its absence.
     async fn record_report(
         &self,
         id: &str,

@@ -1,5 +1,5 @@
-//! Closing a desk while the program runs. Requests that still hold it must change nothing, as another
-//! desk may own the account by then.
+//! Closing an account worker while the trader runs. Requests that still hold the worker must not
+//! change anything, since another worker may own the account by then.
 
 use std::{io, sync::atomic::Ordering::SeqCst};
 
@@ -7,7 +7,7 @@ use super::AccountWorker;
 use crate::order::{OrderEvent, OrderState};
 
 impl AccountWorker {
-    /// From now on, nothing is written to the journal, so nothing is sent.
+    /// Stops all further journal writes, and therefore all sends.
     pub(crate) fn close(&self) {
         let _book = self.book();
         self.is_closed.store(true, SeqCst);
@@ -17,8 +17,9 @@ impl AccountWorker {
         self.is_closed.load(SeqCst)
     }
 
-    /// Closes it for an account that goes away. Orders that were not sent are canceled and a flatten
-    /// ends, so that neither goes on if the account returns. Returns the ids of those orders.
+    /// Closes the worker of an account that is being removed or disconnected. Cancels unsent orders
+    /// and ends any flatten job, so that neither resumes if the account returns. Returns the ids of
+    /// the canceled orders.
     pub(crate) fn retire(&self) -> io::Result<Vec<String>> {
         let mut book = self.book();
         let unsent = book
@@ -26,7 +27,7 @@ impl AccountWorker {
             .filter(|it| it.state == OrderState::Queued);
         let unsent: Vec<String> = unsent.map(|order| order.id.clone()).collect();
         for id in &unsent {
-            // The caller waits for the journal.
+            // The caller waits for the journal flush.
             drop(self.record(&mut book, id, OrderEvent::CancelRequested));
         }
         self.is_closed.store(true, SeqCst);

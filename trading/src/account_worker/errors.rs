@@ -1,10 +1,10 @@
-//! Trouble that keeps orders from going out, as their users are told it.
+//! Tracks the broker errors and restrictions that delay orders, and words them for users.
 
 use super::{AccountStatus, AccountWorker, lock};
 use crate::broker::BrokerError;
 
 impl AccountWorker {
-    /// Why the broker takes nothing now, if that is so.
+    /// Returns the current broker error, worded for the user.
     pub(super) fn broker_error_message(&self) -> Option<String> {
         let error = lock(&self.last_error)
             .clone()
@@ -12,8 +12,8 @@ impl AccountWorker {
         error.map(|error| error.user_message())
     }
 
-    /// Why something was not done in time: who is told only that it was late looks for the reason in vain. Does not look
-    /// into the book.
+    /// Appends the cause of a delay (a halt, an account mismatch or a broker error) to a
+    /// missed-deadline message. Does not lock the book.
     pub(super) fn with_delay_cause(&self, message: &str) -> String {
         let reason = match self.status() {
             _ if self.is_halted() => Some("halted".into()),
@@ -27,7 +27,7 @@ impl AccountWorker {
         )
     }
 
-    /// Somebody has logged in at the broker: what was wrong may be over.
+    /// Called after a broker login. Clears login errors and wakes the waiting tasks.
     pub(crate) fn on_login(&self) {
         lock(&self.last_error).take_if(|error| error.needs_login());
         let mut status = lock(&self.status);
@@ -40,20 +40,20 @@ impl AccountWorker {
         self.changed.notify_waiters();
     }
 
-    /// Takes in whether the broker answers, without waiting for anything.
+    /// Sets or clears the login error according to a request's result, without backing off.
     pub(super) fn track_login_state<T>(&self, result: &Result<T, BrokerError>) {
         let needed_login = lock(&self.last_error)
             .as_ref()
             .is_some_and(BrokerError::needs_login);
         match result {
             Ok(_) if needed_login => self.record_success(),
-            // Nobody may have an order now that would meet it.
+            // Record it here, since no order may be active to hit the error.
             Err(error) if error.needs_login() => self.record_error(error),
             _ => {}
         }
     }
 
-    /// Keeps what is wrong in mind, and says it once.
+    /// Stores a broker error, and logs it unless it repeats the previous one.
     pub(super) fn record_error(&self, error: &BrokerError) {
         let before = lock(&self.last_error).replace(error.clone());
         if before.as_ref() != Some(error) {
@@ -61,7 +61,7 @@ impl AccountWorker {
         }
     }
 
-    /// Why the broker takes no orders, or only some, as it said when it was last asked.
+    /// Returns the trading restriction that the broker last reported.
     pub(crate) fn restriction(&self) -> Option<String> {
         lock(&self.restriction).clone()
     }
@@ -80,7 +80,7 @@ impl AccountWorker {
         }
     }
 
-    /// The broker's number for the account, once it is known.
+    /// Returns the broker's account number, once known.
     pub(crate) fn account_number(&self) -> Option<&str> {
         self.account_number.get().map(String::as_str)
     }

@@ -1,16 +1,16 @@
-//! The log of an account's fills, and the external trades among them: those made in the broker's
-//! own app, or by the broker after a margin call.
+//! Log of an account's fills, and of the external trades among them: those made in the broker's
+//! app, or by the broker after a margin call.
 //!
 //! | file | content |
 //! |---|---|
-//! | `elsewhere-NAME` | what external orders had filled when the account was first read |
-//! | `elsewhere-NAME.all` | the external trades, in the order in which the user is notified |
-//! | `fills-NAME.all` | all fills, own ones too |
-//! | `fills-NAME` | the [`Cursor`] |
+//! | `elsewhere-NAME` | baseline: fills of external orders when the account was first read |
+//! | `elsewhere-NAME.all` | external trades, in notification order |
+//! | `fills-NAME.all` | all fills, including our own |
+//! | `fills-NAME` | the `FillCursor` |
 //!
-//! A trade is identified by its order and that order's total after it. So the broker's record of
-//! fills and its lists of orders can both report it, and it counts once. Files are written in the
-//! order above: after a crash, a fill is read again and adds no second trade.
+//! A trade is identified by its order and that order's cumulative quantity, so it counts once even
+//! if both the fill list and the order list report it. Files are written in the order above: after
+//! a crash, a fill is read again but adds no second trade.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -31,20 +31,20 @@ use crate::{
     timestamp,
 };
 
-/// No broker keeps an order open for longer.
+/// Longest time for which any broker keeps an order open.
 const ORDER_LIFETIME_MS: u64 = 181 * 24 * 3_600_000;
-/// How far back the fills are read in a folder of a release that did not read them. Own orders from
-/// before may be in the archive, and would be taken for external ones.
+/// How far back fills are read after upgrading from a release that did not read them. Our own
+/// earlier orders may be archived, and would be mistaken for external ones.
 const UPGRADE_WINDOW_MS: u64 = 7 * 24 * 3_600_000;
-/// The longest that any broker's fills are read again.
+/// Maximum overlap by which a broker's fills are read again.
 const MAX_OVERLAP_MS: u64 = 7 * 24 * 3_600_000;
-/// See [`FillLog::add_orders`].
+/// Maximum number of times that `FillLog::add_orders` waits for the fills to be read.
 const MAX_DEFERRALS: u32 = 5;
 
-/// A trade of an order that this program has not placed.
+/// Trade of an order that was placed outside the trader.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct ExternalTrade {
-    /// The broker's id of the order.
+    /// The broker's order id.
     #[serde(rename = "id")]
     pub(crate) order: String,
     pub(crate) symbol: String,
@@ -53,7 +53,7 @@ pub(crate) struct ExternalTrade {
     pub(crate) side: Side,
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
-    /// The order's total after this trade.
+    /// The order's cumulative quantity after this trade.
     pub(crate) filled: Decimal,
     pub(crate) at: u64,
 }
@@ -64,7 +64,7 @@ impl ExternalTrade {
     }
 }
 
-/// An order's total before the log began.
+/// An order's filled quantity and cost before the log began.
 #[derive(Debug, Deserialize, Serialize)]
 struct BaselineTotals {
     filled: Decimal,
@@ -73,40 +73,41 @@ struct BaselineTotals {
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 struct FillCursor {
-    /// Earlier fills belong to the baseline.
+    /// Start of the log. Earlier fills belong to the baseline.
     since_ms: u64,
-    /// All fills up to here are in the log, unless the broker lists them late.
+    /// Watermark: all fills up to this time are in the log, unless the broker lists them late.
     read_until_ms: u64,
-    /// Number of external trades of which the user was notified.
+    /// Number of external trades that the user has been notified of.
     notified: usize,
 }
 
-/// The totals of an external order.
+/// Cumulative fills of an external order.
 #[derive(Clone, Copy, Debug, Default)]
 struct ExternalOrderTotals {
-    /// In the baseline and the trades.
+    /// Total of the baseline and the logged trades.
     reported: FillTotals,
-    /// In the baseline and the fills.
+    /// Quantity in the baseline and the logged fills.
     in_fills: Decimal,
 }
 
 #[derive(Debug)]
 pub(super) struct FillLog {
     paths: FillLogPaths,
-    /// None until the baseline is taken.
+    /// `None` until the baseline is taken.
     cursor: Option<FillCursor>,
-    /// By the broker's id of the order.
+    /// Totals by broker order id.
     totals: HashMap<String, ExternalOrderTotals>,
     baseline_orders: HashSet<String>,
-    /// The times of the fills that the broker may list again, by their ids.
+    /// Times of the fills that the broker may list again, by fill id, for deduplication.
     recent: HashMap<String, u64>,
     unnotified: VecDeque<ExternalTrade>,
-    /// When orders were last added in this run, and how often that was put off since.
+    /// Time at which `add_orders` last ran in this process; `deferrals` counts its postponements
+    /// since.
     orders_added_ms: u64,
     deferrals: u32,
 }
 
-/// The files of a [`FillLog`]. Those that only grow can be read while it is in use.
+/// File paths of a `FillLog`. The append-only files can be read while the log is in use.
 #[derive(Clone, Debug)]
 pub(super) struct FillLogPaths {
     baseline: PathBuf,
@@ -128,7 +129,7 @@ impl FillLogPaths {
     pub(super) fn external_trades(&self) -> io::Result<Vec<Trade>> {
         let (mut trades, mut ids) = (Vec::new(), HashSet::new());
         files::read_lines(&self.trades, |trade: ExternalTrade| {
-            // Earlier releases wrote a trade again after a crash.
+            // Earlier releases could write a trade twice after a crash.
             if ids.insert(trade.trade_id()) {
                 trades.push(Trade {
                     at: trade.at,
@@ -189,8 +190,8 @@ impl FillLog {
         Ok(log)
     }
 
-    /// Earlier releases had no cursor. They wrote a trade once the user was notified, and the
-    /// baseline with it.
+    /// Creates the cursor for files from an earlier release. Those wrote each trade, and the
+    /// baseline, only after notifying the user.
     fn upgrade(&mut self, now_ms: u64) -> io::Result<FillCursor> {
         let written_ms = timestamp::to_ms(fs::metadata(&self.paths.baseline)?.modified()?);
         let since_ms = written_ms.clamp(now_ms.saturating_sub(UPGRADE_WINDOW_MS), now_ms);
@@ -225,13 +226,13 @@ impl FillLog {
                 self.recent.insert(fill.id, fill.at);
             }
         })?;
-        // Somebody may have moved the trades away.
+        // The trades file may have been moved away.
         let notified = cursor.notified.min(count);
         self.cursor = Some(FillCursor { notified, ..cursor });
         Ok(())
     }
 
-    /// Takes the baseline from the external orders that were listed after `since_ms`, unless there is one.
+    /// Takes the baseline from the external orders listed after `since_ms`, unless one exists.
     pub(super) fn take_baseline(
         &mut self,
         orders: &[ListedOrder],
@@ -260,7 +261,8 @@ impl FillLog {
         Ok(())
     }
 
-    /// The time from which to read, at a broker that may list a fill so late. None before [`Self::begin`].
+    /// Returns the time from which to read fills, given how late the broker may list one. Returns
+    /// `None` until the baseline is taken.
     pub(super) fn read_from(&self, overlap_ms: u64) -> Option<u64> {
         let cursor = self.cursor?;
         let overlap_ms = overlap_ms.min(MAX_OVERLAP_MS);
@@ -269,7 +271,7 @@ impl FillLog {
         Some(from_ms.max(cursor.since_ms / 1_000 * 1_000))
     }
 
-    /// False also for a fill that is too old to be recognized if it was read before.
+    /// Returns whether a fill is not in the log yet. Fills too old to deduplicate count as not new.
     pub(super) fn is_new(&self, fill: &Fill) -> bool {
         let is_recent = self
             .read_from(MAX_OVERLAP_MS)
@@ -279,7 +281,7 @@ impl FillLog {
         is_recent && !is_in_baseline && !self.recent.contains_key(&fill.id)
     }
 
-    /// Appends new fills, oldest first, each with whether its order is external.
+    /// Appends new fills, oldest first. Each is paired with whether its order is external.
     pub(super) fn add_fills(&mut self, fills: &[(Fill, bool)]) -> io::Result<()> {
         let mut changed: HashMap<&str, ExternalOrderTotals> = HashMap::new();
         let mut trades = Vec::new();
@@ -313,11 +315,11 @@ impl FillLog {
         Ok(())
     }
 
-    /// Appends what external orders have filled beyond their trades: a broker may show a fill in its
-    /// order long before it lists it.
+    /// Appends trades for whatever external orders have filled beyond the logged trades. A broker
+    /// may show a fill in the order long before it lists the fill itself.
     ///
-    /// An order shows only its total. So if the fills could not be read and that total may be of
-    /// several days, this waits for a few more attempts.
+    /// An order shows only its total. If the fills could not be read and that total may span
+    /// several days, this is deferred for a few attempts.
     pub(super) fn add_orders(
         &mut self,
         orders: &[ListedOrder],
@@ -335,7 +337,7 @@ impl FillLog {
         }
         (self.orders_added_ms, self.deferrals) = (now_ms, 0);
         let mut seen = HashSet::new();
-        // An order that has just ended is in both lists, and the later one knows more.
+        // An order that has just ended is in both lists, and the later entry is more current.
         let orders = orders.iter().rev().filter(|it| seen.insert(&it.report.id));
         let trades = orders.filter(|order| !order.is_spread).filter_map(|order| {
             let report = &order.report;
@@ -367,7 +369,7 @@ impl FillLog {
         Ok(())
     }
 
-    /// Records that all fills up to a time have been read.
+    /// Advances the watermark up to which all fills have been read.
     pub(super) fn advance(&mut self, read_until_ms: u64) -> io::Result<()> {
         let Some(cursor) = self.cursor.filter(|it| it.read_until_ms < read_until_ms) else {
             return Ok(());
@@ -385,7 +387,7 @@ impl FillLog {
         self.unnotified.front()
     }
 
-    /// Records that the user was notified of [`Self::next_unnotified`].
+    /// Records that the user was notified of the oldest unnotified trade.
     pub(super) fn mark_notified(&mut self) -> io::Result<()> {
         let Some((cursor, _)) = self.cursor.zip(self.unnotified.pop_front()) else {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Fees of an account: the broker is asked after trades, and what it says is kept, as some brokers
-//! tell it for days only.
+//! Polls an account's fees after trades and persists them, since some brokers report fees for only
+//! a few days.
 
 use std::{
     collections::BTreeMap,
@@ -20,20 +20,20 @@ use crate::{
     fees::{Charge, KnownFees},
 };
 
-/// From a trade to the first question. Each further one comes after twice the time.
+/// Delay from a trade to the first poll. The backoff doubles after each poll.
 const MIN_POLL_BACKOFF: Duration = Duration::from_secs(5);
-/// While it is asked more often than that, another trade changes nothing.
+/// A new trade resets the backoff only once it exceeds this.
 const BACKOFF_RESET_THRESHOLD: Duration = Duration::from_secs(60);
-/// From one question to the next, at most.
+/// Upper bound of the backoff between polls.
 const MAX_POLL_BACKOFF: Duration = Duration::from_secs(3_600);
-/// Charges may come or change so long after their trades, in ms.
+/// Time after a trade within which its fees may still appear or change.
 const LATE_CHARGE_WINDOW_MS: u64 = 7 * 24 * 3_600_000;
 
 #[derive(Debug)]
 pub(super) struct FeeLog {
-    /// Has all that was charged, a line for each; the last line about a charge counts.
+    /// Append-only file with one line per charge. The last line for an id wins.
     charges_path: PathBuf,
-    /// Has the time until which the broker has told it.
+    /// File with the time of the last successful poll.
     polled_at_path: PathBuf,
     traded: Notify,
 }
@@ -47,19 +47,19 @@ impl FeeLog {
         }
     }
 
-    /// Something was traded: that costs something.
+    /// Signals that a trade occurred, so that its fees get polled.
     pub(super) fn notify_trade(&self) {
         self.traded.notify_one();
     }
 
-    /// When the broker was asked last; none, if it never was.
+    /// Returns the time of the last successful poll, if any.
     fn last_polled_at(&self) -> io::Result<Option<u64>> {
         let text = files::read_if_exists(&self.polled_at_path)?.unwrap_or_default();
-        // Without a time in it, all is asked for again.
+        // An unreadable time causes all fees to be fetched again.
         Ok(String::from_utf8_lossy(&text).trim().parse().ok())
     }
 
-    /// All that was charged, by the broker's names for it.
+    /// Loads all charges, keyed by broker id.
     fn load_charges(&self) -> io::Result<BTreeMap<String, Charge>> {
         let mut charges = BTreeMap::new();
         files::read_lines(&self.charges_path, |charge: Charge| {
@@ -68,13 +68,13 @@ impl FeeLog {
         Ok(charges)
     }
 
-    /// Takes in what the broker has said at this time.
+    /// Persists the new or changed charges from a poll at time `now`.
     fn record(&self, charges: Vec<Charge>, now: u64) -> io::Result<()> {
         let mut known = self.load_charges()?;
         let mut new = Vec::new();
         for charge in charges {
             let before = known.get(&charge.id);
-            // A fee that was said once is not forgotten.
+            // Never overwrite a known fee with an unknown one.
             let is_new = before.is_none_or(|before| *before != charge && charge.fee.is_some());
             if is_new {
                 new.push(charge.clone());
@@ -87,7 +87,7 @@ impl FeeLog {
 }
 
 impl AccountWorker {
-    /// What is known of the fees of the account.
+    /// Loads the account's known fees.
     pub(super) fn known_fees(&self) -> io::Result<KnownFees> {
         let daily_fees_polled_at = match self.broker.charges_by_day() {
             true => Some(self.fees.last_polled_at()?.unwrap_or_default()),
@@ -99,7 +99,7 @@ impl AccountWorker {
         })
     }
 
-    /// Asks for fees after each trade until they can be expected to be there, and then now and then.
+    /// Polls fees with exponential backoff, which restarts after a trade.
     pub(super) async fn poll_fees_forever(&self) -> Infallible {
         let (mut backoff, mut last_error) = (MIN_POLL_BACKOFF, None);
         loop {
@@ -110,7 +110,7 @@ impl AccountWorker {
             }
             last_error = failed;
             let is_woken = match (result, backoff > BACKOFF_RESET_THRESHOLD) {
-                // Nothing was traded yet.
+                // There are no trades yet.
                 (Ok(false), _) => {
                     self.fees.traded.notified().await;
                     true
@@ -129,7 +129,7 @@ impl AccountWorker {
         }
     }
 
-    /// Asks the broker what it has charged; says whether there was anything to ask for.
+    /// Fetches and stores new charges. Returns `false` if the account has no trades yet.
     async fn poll_fees(&self) -> Result<bool, String> {
         if self.status() != AccountStatus::Confirmed || self.rate_limit_error().is_some() {
             return Ok(true);
@@ -153,7 +153,7 @@ impl AccountWorker {
         Ok(true)
     }
 
-    /// When the account was first traded with, as far as that is known here.
+    /// Returns the time of the account's first known trade.
     async fn first_trade_at(&self) -> Option<u64> {
         let ledger = tokio::task::spawn_blocking(self.ledger_reader()).await;
         ledger.ok()?.ok()?.trades.iter().map(|trade| trade.at).min()
@@ -184,7 +184,7 @@ mod tests {
         open().record(vec![charge("1", None)], 5).unwrap();
         let all = vec![charge("1", Some(2)), charge("2", Some(3))];
         open().record(all, 6).unwrap();
-        // The broker tells nothing of it any more, or not the fee.
+        // The broker no longer lists charge 1, and lists charge 2 without its fee.
         open().record(vec![charge("2", None)], 7).unwrap();
         let size = || {
             std::fs::metadata(dir.path().join("fees-ann.all"))
@@ -197,7 +197,7 @@ mod tests {
             (size(), open().last_polled_at().unwrap()),
             (before, Some(8))
         );
-        // A power cut has torn the last line.
+        // Simulate a last line torn by a power failure.
         let path = dir.path().join("fees-ann.all");
         let torn = std::fs::read_to_string(&path).unwrap() + "\n{\"id\"";
         std::fs::write(path, torn).unwrap();

@@ -1,4 +1,4 @@
-//! Reading an account's fills from the broker, from the stored cursor on and oldest first.
+//! Reads an account's fills from the broker, oldest first, starting at the stored cursor.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -8,11 +8,13 @@ use std::{
 use super::{AccountWorker, ExternalTrade, lock, now_ms};
 use crate::{book::Origin, broker::BrokerError, fill::Fill, order::ListedOrder};
 
-/// While there are no fills, the cursor follows this far behind, whatever the broker's clock says.
+/// Distance at which the cursor trails the present while there are no fills, to allow for any clock
+/// skew.
 const IDLE_LAG_MS: u64 = 24 * 3_600_000;
-/// The step in which it does so, as each step is a write.
+/// Step by which the idle cursor advances, since each step is a disk write.
 const IDLE_STEP_MS: u64 = 3_600_000;
-/// A fill that names no order is not matched with one whose last fill is further away: a trading day.
+/// Maximum time between a fill without an order id and the last fill of the order it is matched to:
+/// one trading day.
 const MAX_ORDER_MATCH_GAP_MS: u64 = 7 * 3_600_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -24,8 +26,8 @@ pub(super) enum FillError {
 }
 
 impl AccountWorker {
-    /// Records all new fills. `listed` are the open and the recently ended orders, as requested
-    /// after `listed_at`. Returns false if some fills must wait until their origin is known.
+    /// Records all new fills. `listed` holds the open and recently closed orders, fetched after
+    /// `listed_at`. Returns `false` if some fills were deferred because their origin is undecided.
     pub(super) async fn record_fills(
         &self,
         listed: &[ListedOrder],
@@ -74,7 +76,7 @@ impl AccountWorker {
         }
     }
 
-    /// Returns the time of the first fill that was left out, as its origin is not known yet.
+    /// Stores the fills whose origin is known. Returns the time of the first one skipped.
     fn store_fills(
         &self,
         mut fills: Vec<Fill>,
@@ -93,7 +95,7 @@ impl AccountWorker {
                 undecided_ms.get_or_insert(fill.at);
                 continue;
             }
-            // An order says more about its instrument than a fill.
+            // Orders describe the instrument in more detail than fills.
             let order = listed.iter().find(|order| order.report.id == fill.order);
             if let Some(order) = order.filter(|order| !order.is_spread) {
                 fill.instrument.complete_from(&order.instrument);
@@ -104,7 +106,7 @@ impl AccountWorker {
         Ok(undecided_ms)
     }
 
-    /// Waits for an external trade of which the user has not been notified.
+    /// Waits for an external trade that the user has not been notified of.
     pub(crate) async fn next_external_trade(&self) -> ExternalTrade {
         loop {
             let next = lock(&self.fills).next_unnotified().cloned();
@@ -126,7 +128,7 @@ impl AccountWorker {
     }
 }
 
-/// The listed order of a fill that names none: of those that can explain it, the closest in time.
+/// Matches a fill without an order id to the compatible listed order that is closest in time.
 fn likely_order<'a>(fill: &Fill, listed: &'a [ListedOrder]) -> Option<&'a str> {
     let fits = |order: &&ListedOrder| {
         let is_alike = order.symbol == fill.symbol && order.known_side() == Some(fill.side);

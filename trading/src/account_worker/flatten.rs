@@ -1,7 +1,7 @@
-//! Flattening an account: all open orders are canceled, and all positions closed.
+//! Flattening an account: canceling all open orders and closing all positions.
 //!
-//! It is kept in a file, so that it goes on after a death, and each position is closed by one order whose id
-//! follows from the flattening and the symbol: what was ordered before is not ordered again.
+//! The job is persisted, so that it resumes after a crash. Each closing order's id is derived from
+//! the job and the symbol, so a resumed job never places it twice.
 
 use std::{
     convert::Infallible,
@@ -33,30 +33,30 @@ mod plan;
 mod step;
 mod stops;
 
-/// From one look at what is left to the next.
+/// Interval between the steps of a flatten job.
 const STEP_INTERVAL: Duration = Duration::from_secs(2);
-/// How long an account shows what a flattening has left, in ms.
+/// Time for which the account status shows what a finished job left open.
 const RESULT_SHOWN_MS: u64 = 24 * 3_600_000;
-/// The orders may wait so long for the market, in ms.
+/// Time for which a job's orders may wait to be sent.
 const ORDER_VALIDITY_MS: u64 = 4 * 24 * 3_600_000;
 
-/// One flattening of an account.
+/// Persisted state of one request to flatten an account.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct FlattenJob {
-    /// As its caller names it: the same again is the same flattening.
+    /// Idempotency key chosen by the caller: the same id refers to the same job.
     pub(crate) id: String,
-    /// What the ids of its orders begin with.
+    /// Prefix of the ids of the job's orders.
     #[serde(rename = "prefix")]
     order_id_prefix: String,
-    /// Whether positions stay.
+    /// Whether to cancel orders only and keep the positions.
     cancel_only: bool,
     #[serde(rename = "begun")]
     started_at: u64,
     #[serde(rename = "ended")]
     pub(crate) ended_at: Option<u64>,
-    /// What it waits for, or what it has left.
+    /// Description of what the job is waiting for or, once it has ended, of what it left open.
     reason: Option<String>,
-    /// The stops that it has canceled, until their positions are closed or they are placed again.
+    /// Stops that the job canceled, kept until their positions are closed or they are restored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stops: Vec<SavedStop>,
 }
@@ -67,7 +67,7 @@ impl FlattenJob {
     }
 }
 
-/// The last flattening of an account.
+/// Holds and persists an account's latest flatten job.
 #[derive(Debug)]
 pub(super) struct FlattenStore {
     path: PathBuf,
@@ -96,7 +96,7 @@ impl FlattenStore {
         }
     }
 
-    /// What the ids of orders begin with that are sent also while the account is halted.
+    /// Returns the id prefix of the orders that are sent even while the account is halted.
     pub(super) fn order_id_prefix(&self) -> Option<String> {
         lock(&self.last)
             .as_ref()
@@ -109,7 +109,7 @@ impl FlattenStore {
             .filter(|job| job.ended_at.is_none())
     }
 
-    /// Has it on the disk before anything follows from it.
+    /// Writes a job to disk, and only then makes it current.
     fn persist(&self, job: &FlattenJob) -> io::Result<()> {
         let mut last = lock(&self.last);
         self.write(job)?;
@@ -123,7 +123,7 @@ impl FlattenStore {
 }
 
 impl AccountWorker {
-    /// Wants all orders canceled, and all positions closed, or one of these that is under way already.
+    /// Starts a flatten job, or returns the one that is in progress or has this id.
     pub(crate) fn flatten(&self, id: Option<String>, cancel_only: bool) -> io::Result<FlattenJob> {
         let last = lock(&self.flattenings.last).clone();
         let stops = last
@@ -132,7 +132,7 @@ impl AccountWorker {
             .filter(|_| !cancel_only);
         let is_same = |last: &FlattenJob| last.ended_at.is_none() || id.as_ref() == Some(&last.id);
         let job = match last.filter(is_same) {
-            // Whoever wants more gets it.
+            // Upgrade a cancel-only job to a full flatten.
             Some(last) if last.cancel_only && !cancel_only && last.ended_at.is_none() => {
                 FlattenJob {
                     cancel_only,
@@ -149,13 +149,13 @@ impl AccountWorker {
                     started_at: now_ms(),
                     ended_at: None,
                     reason: None,
-                    // Those of one that was called off a moment ago.
+                    // Inherit the unrestored stops of a job that was just aborted.
                     stops: stops.unwrap_or_default(),
                 }
             }
         };
         {
-            // Under the lock, so that a removal of the account either sees it or prevents it.
+            // Under the lock, so that removing the account either sees the job or prevents it.
             let mut stored = lock(&self.flattenings.last);
             if self.is_closed() {
                 return Err(io::Error::other(JournalWriteError));
@@ -172,8 +172,8 @@ impl AccountWorker {
         Ok(job)
     }
 
-    /// Calls the flattening off. Orders that were sent stay, the others are canceled, and the positions that stay
-    /// open get their stops back.
+    /// Aborts the flatten job. Orders already sent stay, unsent ones are canceled, and positions
+    /// that remain open get their stops back.
     pub(crate) async fn abort_flatten(&self) -> Result<Option<FlattenJob>, JournalWriteError> {
         let _admission = self.admission.lock().await;
         let Some(job) = self.flattenings.in_progress() else {
@@ -187,7 +187,8 @@ impl AccountWorker {
             let ids = queued.map(|order| order.id.clone());
             ids.filter(|id| job.is_closing_order(id)).collect()
         };
-        // All at once: each waits for the disk, and the next would be sent meanwhile.
+        // Cancel concurrently: each cancel waits for the disk, and the next order could be sent
+        // meanwhile.
         futures_util::future::try_join_all(unsent.iter().map(|id| self.cancel(id))).await?;
         let ended = self.update_flatten_job(&job, |stored| {
             stored.ended_at = Some(now_ms());
@@ -196,7 +197,7 @@ impl AccountWorker {
         ended.ok_or(JournalWriteError).map(Some)
     }
 
-    /// Changes the stored flattening, and returns it. Returns none if another has begun, or the disk fails.
+    /// Updates and persists the job. Returns `None` if another job has started or the write fails.
     fn update_flatten_job(
         &self,
         job: &FlattenJob,
@@ -218,7 +219,8 @@ impl AccountWorker {
         Some(changed)
     }
 
-    /// Whether orders are being canceled, positions closed or stops restored, and the broker allows it.
+    /// Returns whether a job is still canceling orders, closing positions or restoring stops, and
+    /// can reach the broker.
     pub(crate) fn is_flattening(&self) -> bool {
         let is_unfinished = self.last_flatten_job().is_some_and(|it| it.is_unfinished());
         let has_no_login = lock(&self.last_error)
@@ -227,7 +229,7 @@ impl AccountWorker {
         is_unfinished && self.status() == AccountStatus::Confirmed && !has_no_login
     }
 
-    /// Ends a flattening without another request to the broker.
+    /// Ends the flatten job without any further broker request.
     pub(super) fn abandon_flatten(&self) -> io::Result<()> {
         let Some(last) = self.last_flatten_job().filter(FlattenJob::is_unfinished) else {
             return Ok(());
@@ -247,7 +249,7 @@ impl AccountWorker {
         lock(&self.flattenings.last).clone()
     }
 
-    /// Describes the positions and orders that the last flattening left, for a day after its end.
+    /// Describes the positions and orders that the last job left open, for a day after it ended.
     pub(crate) fn flatten_result(&self) -> Option<String> {
         let last = self.last_flatten_job()?;
         last.reason.filter(|_| {
@@ -256,7 +258,7 @@ impl AccountWorker {
         })
     }
 
-    /// Why no new order is taken, if positions are being closed.
+    /// Returns why new orders are rejected, if a flatten job is in progress.
     pub(crate) fn flatten_blocker(&self) -> Option<String> {
         let job = self.flattenings.in_progress()?;
         let what = match job.cancel_only {
@@ -266,9 +268,9 @@ impl AccountWorker {
         Some(format!("{what}: new orders are taken once that is over"))
     }
 
-    /// Works on each flattening that is wanted, for good.
+    /// Runs flatten jobs as they are requested. Never returns.
     pub(super) async fn run_flatten(&self) -> Infallible {
-        // The orders of an account that was not meant must not be canceled.
+        // Never cancel the orders of a mismatched account.
         if self.status() != AccountStatus::Confirmed {
             return std::future::pending().await;
         }
@@ -282,7 +284,7 @@ impl AccountWorker {
             if std::mem::replace(&mut prefix, job.order_id_prefix.clone()) != job.order_id_prefix {
                 progress = FlattenProgress::default();
             }
-            // After an error of the journal, the program is about to end.
+            // Journal errors are ignored here, since they stop the trader anyway.
             if job.ended_at.is_some() {
                 if let Ok(Some(unprotected)) = self.restore_stops_after_abort(&job).await {
                     self.update_flatten_job(&job, |stored| {
@@ -296,7 +298,7 @@ impl AccountWorker {
                 }
             } else if let Ok(status) = self.flatten_step(&job, &mut progress).await {
                 self.update_flatten_job(&job, |stored| {
-                    // Somebody may have called it off, or wanted more.
+                    // The job may have been aborted or upgraded during the step.
                     if stored.ended_at.is_none() && stored.cancel_only == job.cancel_only {
                         self.record_status(stored, status);
                     }
@@ -320,7 +322,7 @@ impl AccountWorker {
         }
     }
 
-    /// A flattening, with its orders.
+    /// Renders a flatten job with its orders.
     pub(crate) fn flatten_job_json(&self, job: &FlattenJob) -> Value {
         let book = self.book();
         let closing_orders = book

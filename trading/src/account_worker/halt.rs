@@ -1,4 +1,4 @@
-//! Halts: files in the data folder that stop new orders, also after a restart.
+//! Trading halts. Each is a marker file in the data directory, so it survives a restart.
 
 use std::{
     fs::File,
@@ -8,14 +8,14 @@ use std::{
 
 use super::{AccountWorker, files};
 
-/// The accounts that a halt applies to. Lifting one halt leaves the other in force.
+/// Scope of a halt. The two scopes are independent: lifting one leaves the other in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HaltScope {
     AllAccounts,
     Account,
 }
 
-/// The files of the two halts that apply to an account.
+/// Marker files of the global halt and of one account's halt.
 pub(super) struct HaltFiles {
     all_accounts: PathBuf,
     account: PathBuf,
@@ -41,7 +41,8 @@ impl HaltFiles {
     }
 }
 
-/// Sets or lifts the halt of an account, or of all. Desks must [`Desk::decide`] afterwards.
+/// Sets or lifts the halt of one account or all. Call `AccountWorker::refresh_send_gate` on the
+/// affected workers afterwards.
 pub(crate) fn set_halt(dir: &Path, account: Option<&str>, is_halted: bool) -> io::Result<()> {
     let file = halt_file(dir, account);
     if !is_halted {
@@ -60,7 +61,7 @@ impl AccountWorker {
         self.halt.is_active()
     }
 
-    /// Catches up with a halt or a resume whose request did not know this desk yet.
+    /// Picks up a halt or resume whose request was handled before this worker was published.
     pub(super) fn apply_halt(&self) {
         let may_send = self.book().may_send;
         if may_send == self.is_halted() {

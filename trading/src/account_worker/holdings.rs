@@ -1,5 +1,5 @@
-//! The log of an account's positions in US stocks, `positions-NAME.all`. The ledger compares it with
-//! the trades, to notice shares whose cost it does not know.
+//! Log of an account's US stock positions (`positions-NAME.all`). The ledger compares it with the
+//! trades to detect shares with an unknown cost basis.
 
 use std::{
     collections::BTreeMap,
@@ -18,11 +18,11 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct HoldingsLog {
     path: PathBuf,
-    /// The latest that the broker has reported in this run.
+    /// Latest positions reported since startup.
     latest: Option<Holdings>,
-    /// When a position last changed.
+    /// Time of the last position change.
     changed_ms: u64,
-    /// When all positions were last written.
+    /// Time at which a complete snapshot was last written.
     complete_ms: u64,
 }
 
@@ -36,8 +36,9 @@ impl HoldingsLog {
         }
     }
 
-    /// Appends the positions that have changed. Appends all at the start of a run, and once more when
-    /// they can no longer lag behind a trade: until then, a split can pass for that lag.
+    /// Appends the positions that changed. A complete snapshot is written at startup, and again
+    /// once positions can no longer lag behind a trade; until then, a split is indistinguishable
+    /// from that lag.
     pub(super) fn record(&mut self, positions: &[Position], at: u64) -> io::Result<()> {
         let mut shares: BTreeMap<String, Decimal> = BTreeMap::new();
         for position in positions.iter().filter(|it| it.instrument.is_tradable()) {
@@ -66,7 +67,7 @@ impl HoldingsLog {
         Ok(())
     }
 
-    /// Returns a function that reads all records, so that it can run without this log's lock.
+    /// Returns a closure that reads all records, so that reading does not hold this log's lock.
     pub(super) fn reader(&self) -> impl FnOnce() -> io::Result<Vec<Holdings>> + use<> {
         let (path, latest) = (self.path.clone(), self.latest.clone());
         move || {

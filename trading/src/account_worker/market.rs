@@ -1,4 +1,4 @@
-//! Market hours of an account, and what else an order may wait for.
+//! Tracks market hours, and explains why an order is waiting.
 
 use std::{convert::Infallible, sync::Mutex, time::Duration};
 
@@ -12,18 +12,18 @@ use crate::{
     order_types::TimeInForce,
 };
 
-/// The broker is asked again after so long, as a day may change; and after a failure.
+/// Maximum interval between refreshes of the market hours, and the retry delay after a failure.
 const HOURS_REFRESH_AND_RETRY_INTERVALS: (Duration, Duration) =
     (Duration::from_secs(3_600), Duration::from_secs(60));
-/// Within this time an order does not wait for anything, in ms.
+/// Time for which a queued order is not reported as waiting for the rate limit.
 const QUEUE_GRACE_MS: u64 = 1_000;
 
-/// What the broker said last of its market.
+/// Latest market hours reported by the broker.
 #[derive(Debug, Default)]
 pub(super) struct MarketHoursCache(Mutex<Option<MarketHours>>);
 
 impl AccountWorker {
-    /// Keeps in mind when the market is open.
+    /// Keeps the cached market hours up to date.
     pub(super) async fn poll_market_hours(&self) -> Infallible {
         loop {
             let hours = match self.rate_limit_error() {
@@ -35,7 +35,7 @@ impl AccountWorker {
             }
             let until = hours.and_then(MarketHours::valid_until);
             let left = until.map(|until| (until - OffsetDateTime::now_utc()).unsigned_abs());
-            // A moment later it is certain.
+            // Refresh just after the open or close.
             let left = left.map(|left| left + Duration::from_secs(1));
             let delay = match hours {
                 Some(_) => left.map_or(HOURS_REFRESH_AND_RETRY_INTERVALS.0, |left| {
@@ -47,13 +47,13 @@ impl AccountWorker {
         }
     }
 
-    /// For what an order waits, if the market is closed.
+    /// Returns a message about the next open, if the market is closed.
     fn market_closed_reason(&self) -> Option<String> {
         let hours = *lock(&self.market.0);
         hours?.wait_reason(OffsetDateTime::now_utc())
     }
 
-    /// Why an order is not filled yet, where that is not its price.
+    /// Returns why an order is not filled yet, if the reason is something other than its price.
     pub(crate) fn wait_reason(&self, order: &Order) -> Option<String> {
         if order.state.is_final() || order.state == OrderState::NeedsReview {
             return None;

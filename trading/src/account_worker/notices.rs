@@ -1,4 +1,4 @@
-//! Notices for a user beside trades: an order that waits, a login that ends.
+//! User notices other than trades: waiting orders, broker outages and expiring logins.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,23 +12,23 @@ use tokio::{sync::Notify, time::sleep};
 use super::{AccountWorker, lock, now_ms};
 use crate::order::Order;
 
-/// From one look at orders that wait to the next.
+/// Interval between checks for waiting orders.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// What takes no longer is not worth a word, in ms.
+/// Minimum age of a waiting order before its user is notified.
 const WAIT_NOTICE_DELAY_MS: u64 = 5_000;
-/// So long an account may be out of reach without a word, in ms.
+/// Minimum duration of an outage before the user is notified.
 const OUTAGE_NOTICE_DELAY_MS: u64 = 60_000;
-/// What may wait while the gateway is away; the oldest goes first.
+/// Maximum notices buffered while the gateway is unreachable. The oldest is dropped first.
 const MAX_QUEUED_NOTICES: usize = 100;
 
-/// Something that a user should know.
+/// Informational message for an account's user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Notice {
-    /// The same whenever it is told.
+    /// Stable id, for deduplication.
     pub(crate) id: String,
-    /// `waiting`, `trouble` or `login`.
+    /// Notice type in the API: `waiting`, `trouble` or `login`.
     pub(crate) kind: &'static str,
-    /// The order that it is about, and its symbol.
+    /// Id and symbol of the order concerned, if any.
     pub(crate) order: Option<(String, String)>,
     pub(crate) text: String,
     pub(crate) at: u64,
@@ -41,7 +41,7 @@ pub(super) struct NoticeQueue {
 }
 
 impl AccountWorker {
-    /// Has its user told something, sooner or later.
+    /// Queues a notice for the user.
     pub(crate) fn queue_notice(&self, notice: Notice) {
         let mut queue = lock(&self.notices.queue);
         if queue.len() == MAX_QUEUED_NOTICES {
@@ -62,10 +62,11 @@ impl AccountWorker {
         }
     }
 
-    /// Says of each order for what it waits, if that takes long; once, unless it waits for something else then.
+    /// Notifies the user of outages and of orders that wait for long. An order is reported once per
+    /// reason.
     pub(super) async fn notify_waiting(&self) -> Infallible {
         let mut notified: BTreeMap<String, String> = BTreeMap::new();
-        // Since when something is wrong, and whether that was told.
+        // Start of the current outage, and whether the user was notified.
         let mut outage: Option<(u64, bool)> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
@@ -96,7 +97,7 @@ impl AccountWorker {
                 let Some(description) = self.wait_reason(&order) else {
                     continue;
                 };
-                // Seconds that pass make no other reason.
+                // Ignore digits, so that a countdown does not count as a new reason.
                 let reason: String = description
                     .chars()
                     .filter(|c| !c.is_ascii_digit())

@@ -1,4 +1,4 @@
-//! Positions at the broker, compared with orders that are to close them.
+//! Checks closing orders and stops against the positions at the broker.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,8 @@ use crate::{
 };
 
 impl AccountWorker {
-    /// Finds out whether an order that may only close something does only that. Gives why that is not known.
+    /// Checks that the position covers a close-only order, and refuses the order if not. Returns
+    /// the broker error if the check could not be made.
     pub(super) async fn check_cover(
         &self,
         order: &Order,
@@ -27,19 +28,19 @@ impl AccountWorker {
         let check = |book: &mut OrderBook| book.check_cover(&order.id, held, external, now_ms());
         let is_refused = self.record_if(&order.id, check).await?;
         if !is_refused && !external.is_zero() {
-            // It may have ended since it was listed.
+            // The external order may have ended since it was listed.
             self.reconcile_needed.notify_one();
         }
         Ok(None)
     }
 
-    /// Finds out whether there is a position that has lost its stop, and has that told.
+    /// Checks whether the position of a lost stop is still held, and if so notifies the user.
     pub(super) async fn check_unprotected(
         &self,
         order: &Order,
         quantity: Decimal,
     ) -> Result<(), JournalWriteError> {
-        // Any listing counts: a needless warning costs less than a missing one.
+        // Count any listing: a needless warning costs less than a missing one.
         let positions = self.positions().await.ok();
         let held = positions
             .map(|positions| broker::held_quantity(&positions, &order.request.symbol, None));
@@ -53,7 +54,7 @@ impl AccountWorker {
         Ok(())
     }
 
-    /// The quantity that the open orders from elsewhere trade in an order's stock and direction.
+    /// Returns the open quantity of external orders with the same stock and side.
     pub(super) fn external_open_quantity(&self, request: &OrderRequest) -> Decimal {
         let external = lock(&self.external_orders);
         let same = external.iter().filter(|listed| {
@@ -69,7 +70,7 @@ impl AccountWorker {
         groups.into_values().sum()
     }
 
-    /// The quantity that is held of the stock that orders for a symbol go to.
+    /// Returns the quantity held of the listing that orders for `symbol` go to.
     pub(super) async fn held_quantity(
         &self,
         positions: &[Position],

@@ -1,4 +1,5 @@
-//! Watching the account at the broker: that it is the one that was meant, and what happens there.
+//! Keeps the account in sync with the broker: confirms its identity, follows the update stream, and
+//! periodically reconciles orders and fills.
 
 use std::{
     convert::Infallible,
@@ -14,13 +15,13 @@ use crate::{
     settings::Environment,
 };
 
-/// From one look at all orders of the account to the next.
+/// Interval between reconciliation rounds.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
-/// Those that have ended are looked at once in so many times, unless one has ended of late.
+/// Closed orders are listed once in this many rounds, unless an order ended recently.
 const CLOSED_ORDERS_EVERY_N_ROUNDS: u32 = 10;
 
 impl AccountWorker {
-    /// Asks the broker whose money this account is about.
+    /// Verifies with the broker that the credentials match the configured account and environment.
     pub(super) async fn confirm_account(&self) {
         let funds = loop {
             match self.account_snapshot().await {
@@ -31,7 +32,7 @@ impl AccountWorker {
         self.record_success();
         let _ = self.account_number.set(funds.account_number.clone());
         let is_live = self.account.environment == Environment::Live;
-        // A key of the wrong environment must not bind the name to its account.
+        // A key for the wrong environment must not bind the account name to its number.
         let configured = self.account.number.as_ref();
         let mismatched_number = configured.filter(|number| **number != funds.account_number);
         let is_expected = funds.is_live == is_live && mismatched_number.is_none();
@@ -69,10 +70,11 @@ impl AccountWorker {
         self.refresh_send_gate();
     }
 
-    /// The broker's account that this one was before, if it was another. The first is kept.
+    /// Binds the account name to a broker account number on first use. Returns the previously bound
+    /// number if it differs, or an I/O error's message.
     fn bind_account_number(&self, number: &str) -> Option<String> {
         match fs::read_to_string(&self.account_number_path) {
-            // An empty one says nothing.
+            // An empty file counts as unbound.
             Ok(before) if !before.is_empty() => (before != number).then_some(before),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Some(error.to_string()),
             _ => {
@@ -89,7 +91,7 @@ impl AccountWorker {
                 match update {
                     None => {
                         self.book().poll_all_now();
-                        // Also to orders that were made elsewhere.
+                        // External orders may have changed too.
                         self.reconcile_needed.notify_one();
                     }
                     Some(update) if self.book().on_stream_update(&update) => {}
@@ -98,7 +100,7 @@ impl AccountWorker {
                 self.changed.notify_waiters();
             };
             let connected_at = Instant::now();
-            // Looks go on without it.
+            // Errors are ignored: polling continues without the stream.
             let _ = self.broker.stream_updates(&on_update).await;
             backoff = match connected_at.elapsed() > MAX_RECONNECT_BACKOFF {
                 true => RETRY_DELAY,
@@ -108,9 +110,10 @@ impl AccountWorker {
         }
     }
 
-    /// Polls what no own order waits for: external orders, orders that have ended, and fills.
+    /// Periodically reconciles what order polling does not cover: external orders, closed orders
+    /// and fills.
     pub(super) async fn run_reconciliation(&self) {
-        // Anything may have happened before the start.
+        // Anything may have happened before startup.
         let mut is_due = true;
         let mut last_error = None;
         for round in 0_u32.. {
@@ -125,13 +128,13 @@ impl AccountWorker {
             let woken =
                 tokio::time::timeout(RECONCILE_INTERVAL, self.reconcile_needed.notified()).await;
             is_due |= woken.is_ok();
-            // Whoever is busy elsewhere takes few requests from here.
+            // Limit how many requests frequent external activity can cause.
             tokio::time::sleep(RETRY_DELAY * 10).await;
         }
     }
 
-    /// Lists the open orders. If it is due or an external one has fills, also lists those that have
-    /// ended, and records the fills. Returns false if that must be repeated.
+    /// Reconciles open orders. If `should_open` or an external order has fills, also reconciles
+    /// closed orders and records fills. Returns `false` if the round must be repeated.
     async fn reconcile(&self, is_due: bool, last_error: &mut Option<String>) -> bool {
         let listed_at = now_ms();
         let open = self.broker.list_orders(true).await;
@@ -167,7 +170,7 @@ impl AccountWorker {
     fn reconcile_closed_orders(&self, ended: &[ListedOrder]) {
         let mut book = self.book();
         for (id, event) in book.reconcile_closed_orders(ended, now_ms()) {
-            // Nothing follows from it but what its owner is told, and that waits for the disk.
+            // No need to wait: only a notification follows, and that waits for the journal.
             drop(self.record(&mut book, &id, event));
         }
     }

@@ -1,5 +1,5 @@
-//! The account's own limits, applied to an order with what the broker says of the account and of
-//! prices.
+//! Pre-trade risk checks: applies the account's limits to an order, using balances and prices from
+//! the broker.
 
 use std::{
     sync::Mutex,
@@ -19,16 +19,16 @@ use crate::{
     order_types::Side,
 };
 
-/// What the broker has said of the account counts for so long.
+/// Time for which cached account data is used.
 const SNAPSHOT_TTL: Duration = Duration::from_secs(5);
-/// Whoever places an order waits no longer for what the limits need.
+/// Maximum time that a risk check waits for broker data.
 const RISK_DATA_TIMEOUT: Duration = Duration::from_secs(15);
-/// In the words that brokers have for it.
+/// Refusal reason, in the wording that brokers use.
 const INSUFFICIENT_BUYING_POWER: &str = "insufficient buying power";
-/// An order that has waited longer is looked at again before it is sent, in ms.
+/// Queue time after which an order's limits are checked again before it is sent.
 const RECHECK_AFTER_MS: u64 = 10_000;
 
-/// What the broker said last of the account.
+/// Cached account data, with fetch times.
 #[derive(Debug, Default)]
 pub(super) struct AccountCache {
     funds: Mutex<Option<(Instant, AccountSnapshot)>>,
@@ -36,7 +36,7 @@ pub(super) struct AccountCache {
 }
 
 impl AccountWorker {
-    /// The account, as it was a moment ago.
+    /// Returns the account snapshot, fetching it if the cached one is older than `max_age`.
     pub(crate) async fn cached_snapshot(
         &self,
         max_age: Duration,
@@ -53,7 +53,8 @@ impl AccountWorker {
         Ok(funds)
     }
 
-    /// Refuses an order that the limits of its account forbid, or of which the broker does not say enough.
+    /// Rejects an order that violates the account's limits, or that cannot be checked for lack of
+    /// broker data.
     pub(crate) async fn check_limits(
         &self,
         id: &str,
@@ -84,12 +85,12 @@ impl AccountWorker {
                     .unwrap_or_default();
             }
         };
-        // What is not known by then refuses the order.
+        // Data that is still missing after the timeout fails the check.
         let _ = timeout(RISK_DATA_TIMEOUT, fetch).await;
         limits.check(request, role, &known)
     }
 
-    /// Waits for the turn of an order whose check depends on the other orders.
+    /// Takes the admission lock if the order's risk check depends on the other orders.
     pub(crate) async fn lock_admission(
         &self,
         request: &OrderRequest,
@@ -105,22 +106,22 @@ impl AccountWorker {
         }
     }
 
-    /// The part of a position that is left for an order to close.
+    /// Returns the part of a position that is left for an order to close.
     fn closable_quantity(&self, id: &str, request: &OrderRequest, held: Decimal) -> Decimal {
         let book = self.book();
         let filled = book.order(id).map_or(Decimal::ZERO, |order| order.filled);
         let free = book.closable_quantity(id, request, held, now_ms());
         drop(book);
         let free = free - self.external_open_quantity(request);
-        // One that may only close is compared with the other orders when it is sent. By then those that are being
-        // canceled have ended.
+        // A close-only order gets its cover check at send time, when orders now being canceled have
+        // ended.
         match request.only_closes() {
             true => filled + free.max(held * request.side.closed_position_sign()),
             false => filled + free,
         }
     }
 
-    /// Today's profit without deposits and withdrawals.
+    /// Returns today's profit, excluding deposits and withdrawals.
     async fn day_profit(&self, funds: &AccountSnapshot) -> Option<Decimal> {
         if funds.lacks_day_change {
             return None;
@@ -137,7 +138,7 @@ impl AccountWorker {
         funds.day_change.checked_sub(net_deposits)
     }
 
-    /// Looks at an order that is about to be sent: prices may have moved, and money may be missing.
+    /// Rechecks an order just before it is sent, since prices and buying power may have changed.
     pub(super) async fn pre_send_check(&self, id: &str) -> Result<(), JournalWriteError> {
         let order = {
             let book = self.book();
@@ -159,7 +160,7 @@ impl AccountWorker {
                 .err(),
             false => None,
         };
-        // What takes the place of another order is paid with what that one has set free.
+        // A replacement is paid for by the funds that its predecessor released.
         let is_first = order.client_id() == order.id;
         let reason = match reason {
             Some(reason) => reason,
@@ -169,7 +170,7 @@ impl AccountWorker {
             None => return Ok(()),
         };
         let refuse = |book: &mut OrderBook| {
-            // Somebody may have changed it meanwhile.
+            // The order may have been changed during the check.
             let is_same = book.order(id).is_some_and(|now| {
                 now.state == OrderState::Queued
                     && now.request == order.request
@@ -180,7 +181,8 @@ impl AccountWorker {
         self.record_if(id, refuse).await.map(drop)
     }
 
-    /// Whether the broker says that an order costs more than there is. Of the last answer alone that is not believed.
+    /// Returns whether an order exceeds the buying power. A shortfall in cached data is confirmed
+    /// with a fresh request.
     async fn lacks_buying_power(&self, request: &OrderRequest) -> bool {
         let exceeds_buying_power = |funds: &AccountSnapshot| {
             let mut stocks = funds
@@ -188,11 +190,11 @@ impl AccountWorker {
                 .iter()
                 .filter(|it| it.instrument.is_tradable());
             let held = stocks.find(|it| it.symbol == request.symbol);
-            // What closes a position sets money free.
+            // Buying to cover needs no buying power.
             let is_short = held.is_some_and(|it| it.quantity < Decimal::ZERO);
             let price = request.kind.limit().or(request.kind.stop());
             let price = price.or(held.map(|it| it.price));
-            // Earlier releases stored orders at any price.
+            // Saturate, because earlier releases stored orders without a maximum price.
             let cost = price.map(|price| price.saturating_mul(request.quantity));
             let cost = cost.and_then(|dollars| funds.convert_dollars(dollars));
             !is_short

@@ -1,4 +1,4 @@
-//! An account's statement, put together from the journal and the logs of fills, positions and fees.
+//! Builds an account's statement from the journal and the logs of fills, positions and fees.
 
 use std::{io, time::Duration};
 
@@ -11,13 +11,13 @@ use crate::{
     ledger::{self, JournalReplay, Ledger, Statement},
 };
 
-/// How long a statement waits for the current positions.
+/// Time that a statement waits for current positions.
 const POSITIONS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl AccountWorker {
     /// Records the positions that the broker has just reported.
     pub(super) fn record_positions(&self, positions: &[Position]) {
-        // Until then they may be those of another account.
+        // Until the account is confirmed, the positions may be another account's.
         if self.status() != AccountStatus::Confirmed || self.is_closed() {
             return;
         }
@@ -27,15 +27,14 @@ impl AccountWorker {
         }
     }
 
-    /// Requests the current positions, which may reveal a split. A statement does without them if
-    /// that fails.
+    /// Fetches the current positions, which may reveal a split. Failures are ignored.
     pub(crate) async fn refresh_positions(&self) {
         if self.status() == AccountStatus::Confirmed && self.rate_limit_error().is_none() {
             let _ = timeout(POSITIONS_TIMEOUT, self.positions()).await;
         }
     }
 
-    /// All trades with their profits and fees. Blocks while it reads the disk.
+    /// Returns all trades with their profits and fees. Blocks on disk reads.
     pub(crate) fn statement(&self) -> io::Result<Statement> {
         let read_holdings = lock(&self.holdings).reader();
         let holdings = read_holdings()?;
@@ -48,7 +47,7 @@ impl AccountWorker {
         })
     }
 
-    /// Returns a function that reads all trades from the disk.
+    /// Returns a closure that reads all trades from disk.
     pub(super) fn ledger_reader(&self) -> impl FnOnce() -> io::Result<Ledger> + use<> {
         let (journal, account) = (self.journal.clone(), self.name.clone());
         let paths = self.fill_paths.clone();

@@ -1,4 +1,4 @@
-//! Tests of a desk, as its broker sees it.
+//! Tests of the account worker from the broker's side.
 
 mod safety;
 
@@ -22,7 +22,7 @@ use crate::{
     settings::Settings,
 };
 
-/// Takes an order only if the journal has on the disk that it is sent.
+/// Fake broker that asserts that each order's `Sending` event is on disk before the order arrives.
 struct JournalCheckingBroker {
     journal: PathBuf,
     accepted: Arc<AtomicU32>,

@@ -8,8 +8,8 @@ use super::{Api, ApiResult, bad_request, parse_body};
 use crate::{account_store::AccountFields, http::HttpRequest};
 
 const MAX_NAME_LENGTH: usize = 64;
-/// The fields that can be changed. Another `url` would get the stored secret, and another `user` or
-/// `broker` would inherit the orders.
+/// Fields that an update may change. A new `url` would receive the stored secret, and a new `user`
+/// or `broker` would inherit the orders.
 const MUTABLE_FIELDS: [&str; 11] = [
     "key",
     "secret",
@@ -31,7 +31,7 @@ pub(crate) enum AccountChange {
     Remove,
 }
 
-/// A request to the task that owns the accounts.
+/// Request to the supervisor task, which owns the accounts.
 pub(crate) struct AccountCommand {
     pub(crate) name: String,
     pub(crate) change: AccountChange,
@@ -83,7 +83,7 @@ impl Api {
             change,
             reply,
         };
-        // A command that is not delivered drops its `reply`.
+        // If the send fails, `reply` is dropped and the error is reported below.
         let _ = self.account_commands.send(command).await;
         response.await.unwrap_or_else(|_| {
             let message = "this program is stopping".to_owned();

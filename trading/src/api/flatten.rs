@@ -1,5 +1,5 @@
-//! Routes that end things: `halt`, `resume` and `flatten`, which closes all positions of an
-//! account.
+//! The `halt`, `resume` and `flatten` routes. Flattening cancels an account's orders and closes its
+//! positions.
 
 use hyper::StatusCode;
 use serde::{Deserialize, Deserializer};
@@ -14,21 +14,22 @@ use crate::{
     http::HttpRequest,
 };
 
-/// How an account is to be left.
+/// Body of a flatten request.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct FlattenRequest {
     id: Option<super::RequestId>,
-    /// Whether positions stay.
+    /// Whether to cancel orders only and keep the positions.
     #[serde(default)]
     cancel_only: bool,
 }
 
-/// The body of a halt or a resume.
+/// Body of a halt or resume request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct HaltRequest {
-    /// All accounts, if it is missing. `null` is refused: it is more likely a name that the sender lacked.
+    /// Account to halt or resume; all accounts if omitted. `null` is rejected, because it more
+    /// likely comes from an unset variable in the caller.
     #[serde(default, deserialize_with = "not_null")]
     account: Option<String>,
     #[serde(default)]
@@ -40,7 +41,7 @@ fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>
 }
 
 impl Api {
-    /// Leaves an account, says how far that is, or calls it off.
+    /// Starts (`POST_TAG`), reports (`GET`) or aborts (`DELETE`) the flattening of an account.
     pub(super) async fn flatten(
         &self,
         method: &str,
@@ -68,7 +69,8 @@ impl Api {
         Ok((status, worker.flatten_job_json(&job)))
     }
 
-    /// Wants all orders of an account canceled and, unless they are to stay, its positions closed.
+    /// Starts canceling all orders of an account and, unless `cancel_only` is set, closing its
+    /// positions.
     pub(crate) fn start_flatten(
         &self,
         worker: &AccountWorker,
@@ -82,8 +84,8 @@ impl Api {
         job.map_err(|_| write_error(worker))
     }
 
-    /// Flattens several accounts, whatever fails for one of them. Skips those that are disconnected
-    /// or wrong, unless there is no other.
+    /// Starts flattening several accounts, continuing past failures. Disconnected or mismatched
+    /// accounts are skipped, and cause an error only if no account could be flattened.
     pub(crate) fn start_flatten_all<'a>(
         &self,
         workers: &[&'a AccountWorker],
@@ -104,7 +106,7 @@ impl Api {
             .map_or(Ok(started), Err)
     }
 
-    /// Halts one account or all, or resumes; with `cancel`, their orders are canceled, too.
+    /// Halts or resumes one account or all. With `cancel`, a halt also cancels open orders.
     pub(super) fn halt(&self, is_halted: bool, request: &HttpRequest) -> ApiResult {
         let HaltRequest { account, cancel } = parse_body(request)?;
         if cancel && !is_halted {
@@ -119,7 +121,7 @@ impl Api {
             let message = "all accounts are halted: resume without an account first";
             return Err((StatusCode::CONFLICT, "halted", message.into()));
         }
-        // It also holds for accounts that are added later.
+        // A global halt also applies to accounts added later.
         account_worker::set_halt(&self.data_dir, account.as_deref(), is_halted)
             .map_err(storage_error)?;
         workers.iter().for_each(|worker| worker.refresh_send_gate());
@@ -130,7 +132,7 @@ impl Api {
             };
             let workers: Vec<&AccountWorker> = workers.iter().map(|worker| &***worker).collect();
             match self.start_flatten_all(&workers, &options) {
-                // The halt holds also where no order can be canceled.
+                // The halt stands even for accounts whose orders cannot be canceled.
                 Ok(_) | Err((StatusCode::CONFLICT, ..)) => {}
                 Err(error) => return Err(error),
             }

@@ -1,4 +1,4 @@
-//! Health of the accounts, and metrics.
+//! Health endpoints, and the periodic status report to the gateway.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -14,18 +14,18 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// From one report to the node to the next, and the accounts in it.
+/// Interval between status reports to the gateway, and maximum number of accounts in a report.
 const REPORT_INTERVAL_AND_MAX_ACCOUNTS: (Duration, usize) = (Duration::from_secs(2), 200);
 const DAY_MS: u64 = 24 * 3_600_000;
-/// Users hear of the end of their login so many days before.
+/// Number of days before a broker login expires from which its user is reminded.
 const LOGIN_REMINDER_DAYS: u64 = 2;
-/// The node is told so soon that it was heard.
+/// Delay before the report that acknowledges an admin command.
 const COMMAND_ACK_DELAY: Duration = Duration::from_millis(100);
 
 impl Api {
-    /// The same with figures, and with what is wrong.
+    /// Returns the health status together with metrics and the status of each account.
     pub(super) fn detailed_health(&self) -> (StatusCode, Value) {
-        // Who asks for figures wants them most when something is wrong.
+        // Always respond with 200: the details are needed most when something is unhealthy.
         let (_, mut body) = self.health();
         for (name, value) in self.metrics.to_json().as_object().into_iter().flatten() {
             body[name] = value.clone();
@@ -39,8 +39,8 @@ impl Api {
         (StatusCode::OK, body)
     }
 
-    /// The same, now and then, for the node's admin page; those in trouble first, as it has no room for all. The
-    /// node says what an admin wants there.
+    /// Periodically sends the detailed health to the gateway for its admin page, and runs the admin
+    /// commands in the response. Unhealthy accounts come first, because the list is truncated.
     pub(crate) async fn report_to_gateway(
         shared: &Reloadable<Self>,
         notifier: &Notifier,
@@ -57,13 +57,14 @@ impl Api {
                 accounts.truncate(REPORT_INTERVAL_AND_MAX_ACCOUNTS.1);
             }
             body["accountsInAll"] = json!(api.workers.len());
-            // Whoever may place orders may also end them.
+            // A gateway that may place orders (it has the hook secret) may also flatten.
             (body["obeys"], body["obeyed"]) =
                 (json!(api.hook_secret.is_some()), json!(handled_ids));
-            // The next one has all that this one had. A node of before knows no reports.
+            // Errors are ignored: the next report supersedes this one, and older gateways lack the
+            // route.
             if let Ok(response) = notifier.put_status_report(name, &body).await {
                 let command = response["wanted"].as_array().into_iter().flatten();
-                // The settings may have changed meanwhile.
+                // The settings may have been reloaded during the request.
                 let api = shared.load_full();
                 let command = command.filter(|_| api.hook_secret.is_some());
                 handled_ids = command
@@ -80,8 +81,8 @@ impl Api {
         }
     }
 
-    /// Tells users once a day that their login is about to end; `told` has for which end, on which
-    /// day, and whether it had passed.
+    /// Notifies users once a day that their broker login is about to expire. `reminded` holds, per
+    /// account, the expiry, the day and whether the login had expired at the last reminder.
     fn remind_of_login_expiry(&self, reminded: &mut BTreeMap<String, (u64, u64, bool)>) {
         let now = now_ms();
         reminded.retain(|name, _| self.oauth.login_expires_at(name).is_some());
@@ -117,7 +118,7 @@ impl Api {
         }
     }
 
-    /// Leaves an account, as an admin wants it; gives the name of that wish.
+    /// Starts a flatten requested from the admin page. Returns the command's id as acknowledgement.
     fn run_admin_flatten(&self, command: &Value) -> Value {
         let account = command["account"].as_str().unwrap_or_default();
         let worker = self.workers.iter().find(|worker| worker.name == account);
@@ -125,14 +126,14 @@ impl Api {
             "id": command["id"],
             "cancelOnly": command["cancelOnly"],
         }));
-        // Whoever looks at the page sees there what has come of it.
+        // Errors are ignored: the admin page shows the resulting account status.
         if let (Some(worker), Ok(options)) = (worker, options) {
             let _ = self.start_flatten(worker, options);
         }
         command["id"].clone()
     }
 
-    /// Well, if orders can be carried out on all accounts.
+    /// Returns 200 if all connected accounts can execute orders, otherwise 503.
     pub(super) fn health(&self) -> (StatusCode, Value) {
         let is_healthy = |worker: &Arc<AccountWorker>| {
             worker.status() == AccountStatus::Confirmed && worker.last_error().is_none()

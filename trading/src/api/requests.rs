@@ -1,4 +1,4 @@
-//! Bodies of requests: orders and changes, as programs and users write them.
+//! Request bodies for placing and replacing orders, and their validation.
 
 use rust_decimal::Decimal;
 use serde::Deserialize;
@@ -10,10 +10,10 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// How long an order may wait to be sent, in s, unless it says so itself; and at most.
+/// Default and maximum of `validFor`: how many seconds an order may wait to be sent.
 const VALID_FOR_SECS: (u64, u64) = (60, 86_400);
 
-/// An order, as a program asks for it.
+/// Body of a request to place an order.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct NewOrderBody {
@@ -28,31 +28,31 @@ pub(crate) struct NewOrderBody {
     time_in_force: Option<String>,
     take_profit: Option<ExitPrices>,
     stop_loss: Option<ExitPrices>,
-    /// Stops the loss of what a limit order closes with a profit.
+    /// Stop that forms a one-cancels-other (OCO) pair with this limit order.
     #[serde(rename = "orStop")]
     oco_stop: Option<ExitPrices>,
-    /// How far a trailing stop stays behind the price.
+    /// Distance of a trailing stop from the best price.
     trail_amount: Option<JsonDecimal>,
     trail_percent: Option<JsonDecimal>,
-    /// Whether it may open nothing.
+    /// Whether the order may only reduce a position.
     close_only: Option<bool>,
-    /// In s.
+    /// Seconds within which the order must be sent.
     valid_for: Option<u64>,
 }
 
-/// What a program wants of an order instead.
+/// Body of a request to replace an order.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct ReplaceOrderBody {
     quantity: Option<JsonDecimal>,
     limit_price: Option<JsonDecimal>,
     stop_price: Option<JsonDecimal>,
-    /// In s.
+    /// Seconds within which the replacement must be sent.
     valid_for: Option<u64>,
 }
 
 impl ReplaceOrderBody {
-    /// What is wanted, where the rest stays as it is.
+    /// Builds the replace request, taking omitted fields from the order.
     pub(super) fn to_replace_request(&self, order: &Order) -> Result<ReplaceRequest, String> {
         let (kind, quantity) = match &order.pending_replace {
             Some(replace_request) => (replace_request.kind, replace_request.quantity),
@@ -81,8 +81,8 @@ impl ReplaceOrderBody {
     }
 }
 
-/// Refuses a price that an order of this kind does not take: whoever gives it has meant another kind, and
-/// without it the order would be carried out at any price.
+/// Rejects a price that the order type does not use. The caller probably meant another type, and
+/// ignoring the price could execute the order at any price.
 fn reject_unused_prices(
     kind: OrderType,
     limit: Option<JsonDecimal>,
@@ -98,7 +98,7 @@ fn reject_unused_prices(
     Err(format!("a {} order has no {unused}", kind.name()))
 }
 
-/// Until when something may be sent that may wait so many seconds.
+/// Converts `validFor` seconds into a send deadline, in ms since the Unix epoch.
 fn valid_until(valid_for: Option<u64>) -> Result<u64, String> {
     match valid_for.unwrap_or(VALID_FOR_SECS.0) {
         valid_for if valid_for > VALID_FOR_SECS.1 => {
@@ -108,14 +108,14 @@ fn valid_until(valid_for: Option<u64>) -> Result<u64, String> {
     }
 }
 
-/// With what a user comes back from the broker.
+/// Parameters of the broker's OAuth redirect.
 #[derive(Deserialize)]
 pub(super) struct LoginCallback {
     pub(super) state: String,
     pub(super) code: Option<String>,
-    /// Why there is no code.
+    /// The broker's error, if there is no code.
     pub(super) error: Option<String>,
-    /// The account at the broker that is meant, if the login has several.
+    /// Broker account number to use, if the login has several accounts.
     pub(super) number: Option<String>,
 }
 
@@ -126,16 +126,16 @@ impl LoginCallback {
     }
 }
 
-/// Which order at the broker one is.
+/// Body of `POST …/settle`, which manually matches an order with a broker order.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct SettleBody {
-    /// It must be there, be it null.
+    /// Required. `null` means that the broker does not have the order.
     #[serde(deserialize_with = "Option::deserialize")]
     pub(super) broker_id: Option<String>,
 }
 
-/// Where a position is closed again.
+/// Prices of a take-profit or stop-loss order.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct ExitPrices {
@@ -162,7 +162,7 @@ impl NewOrderBody {
         Ok(Some(exits))
     }
 
-    /// The other half of a pair that closes shares that are held.
+    /// Validates `orStop`, the stop leg of an OCO pair that closes an existing position.
     fn oco_stop(&self, side: Side, kind: OrderType) -> Result<Option<OrderType>, String> {
         let Some(exit) = &self.oco_stop else {
             return Ok(None);
@@ -185,7 +185,7 @@ impl NewOrderBody {
         let profit = PriceField::new("limitPrice", Some(JsonDecimal(limit)));
         let stop = PriceField::new("orStop.stopPrice", exit.stop_price);
         let stop_limit = PriceField::new("orStop.limitPrice", exit.limit_price);
-        // It closes what was opened on the other side.
+        // The position being closed was opened on the opposite side.
         let exits = json_fields::bracket_exits(side.opposite(), profit, stop, stop_limit)?;
         validate_exit_prices(side.opposite(), OrderType::Market, &exits)?;
         Ok(Some(exits.stop_loss))
@@ -233,8 +233,9 @@ impl NewOrderBody {
     }
 }
 
-/// Refuses exits that would close the position at once, or never: those on the wrong side of the price at which
-/// it is opened, as far as the order says it, and a stop whose limit the price has passed when it is reached.
+/// Rejects exits that would trigger immediately or never fill: exits on the wrong side of the entry
+/// price (if the order has one), and a stop-limit whose limit has already been passed when it
+/// triggers.
 fn validate_exit_prices(side: Side, entry: OrderType, exits: &BracketExits) -> Result<(), String> {
     let is_before = |one: Decimal, other: Decimal| match side {
         Side::Buy => one < other,
@@ -277,7 +278,7 @@ mod tests {
     use super::*;
     use crate::order_types::{TrailOffset, stop_at};
 
-    /// An order for a share with these fields changed.
+    /// Parses a market order for one share, with `fields` overridden.
     fn parse_order(fields: &Value) -> Result<OrderRequest, String> {
         let mut order = json!({"symbol": "AAPL", "side": "buy", "type": "market", "quantity": 1});
         for (name, value) in fields.as_object().unwrap() {
@@ -287,7 +288,7 @@ mod tests {
         body.to_order_request()
     }
 
-    /// A program whose order was of the wrong kind has bought at any price (alpacahq/Alpaca-API#80).
+    /// A program that sent the wrong order type once bought at any price (alpacahq/Alpaca-API#80).
     #[test]
     fn unused_price_is_rejected_by_field_name() {
         for (kind, limit, stop, name) in [
@@ -314,7 +315,7 @@ mod tests {
             let error = parse_order(&fields).unwrap_err();
             assert!(error.contains(reason), "{fields}: {error}");
         }
-        // What is null was not given.
+        // `null` counts as omitted.
         assert!(parse_order(&json!({"limitPrice": null, "stopPrice": null})).is_ok());
     }
 

@@ -1,4 +1,5 @@
-//! Strict reading of requests: input that would be ignored is refused, as its sender has meant something by it.
+//! Strict request parsing. Input that would be ignored is rejected, because the sender meant
+//! something by it.
 
 use hyper::Method;
 use serde::de::DeserializeOwned;
@@ -7,10 +8,10 @@ use serde_json::{Value, json};
 use super::{ApiError, bad_request};
 use crate::http::HttpRequest;
 
-/// Serde would also take an array, with the fields in their order.
+/// Error for a non-object body. Serde alone would also accept an array of the fields in order.
 const EXPECTED_OBJECT: &str = "a JSON object is expected";
 
-/// Reads the body. None, or `null`, is an empty object.
+/// Parses the JSON body. An empty body or `null` counts as an empty object.
 pub(super) fn parse_body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, ApiError> {
     match request.body().trim_ascii() {
         [] | b"null" => from_object(Value::Null),
@@ -19,7 +20,7 @@ pub(super) fn parse_body<T: DeserializeOwned>(request: &HttpRequest) -> Result<T
     }
 }
 
-/// Reads the argument of an event. `null` is an empty object.
+/// Parses the argument of a hook event. `null` counts as an empty object.
 pub(crate) fn from_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiError> {
     let object = match value {
         Value::Null => json!({}),
@@ -29,7 +30,8 @@ pub(crate) fn from_object<T: DeserializeOwned>(value: Value) -> Result<T, ApiErr
     serde_json::from_value(object).map_err(|error| bad_request(error.to_string()))
 }
 
-/// Refuses a query on a request that changes something, and fields on a `DELETE`. No route reads either.
+/// Rejects a query string on a mutating request, and body fields on a `DELETE`. No route reads
+/// either.
 pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiError> {
     if request.method != Method::GET && request.has_query() {
         return Err(bad_request(
@@ -46,7 +48,7 @@ pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiError
     Ok(())
 }
 
-/// The id of an order or a flatten. An integer counts as its digits.
+/// Id of an order or a flatten job. A JSON integer is accepted as its decimal digits.
 #[derive(Clone, Debug, serde::Deserialize)]
 pub(crate) struct RequestId(
     #[serde(deserialize_with = "tidings_base::id::deserialize")] pub(crate) String,

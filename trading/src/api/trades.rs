@@ -1,4 +1,4 @@
-//! The route that lists trades, for bookkeeping.
+//! The route that exports an account's trades for bookkeeping.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Api {
-    /// Responds with a statement; none, if the request is for another route.
+    /// Serves `GET …/accounts/{name}/trades`. Returns `None` for any other route.
     pub(super) async fn route_trades(
         &self,
         request: &HttpRequest,
@@ -33,7 +33,7 @@ impl Api {
     }
 }
 
-/// The trades of an account, of one year or of all, in JSON or as a table.
+/// Streams an account's trades, optionally for one year, as JSON or CSV.
 async fn statement_response(
     worker: Arc<AccountWorker>,
     request: &HttpRequest,

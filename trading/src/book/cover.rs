@@ -1,4 +1,4 @@
-//! PURE: cover of an order that closes a position: whether the account holds enough.
+//! PURE: cover checks, which verify that the account holds enough shares for a closing order.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::order::{
     OrderState,
 };
 
-/// The broker's list of positions may lack the trades of this time, in ms.
+/// Time for which the broker's position list may lag behind a fill.
 const POSITION_LAG_MS: u64 = 30_000;
-/// A stop that takes the place of another one waits so long for its shares, in ms.
+/// Time for which a replacement stop waits for the broker to release the old order's shares.
 const SHARE_RELEASE_TIMEOUT_MS: u64 = 600_000;
 
-/// Shares that were bought, or sold: then it is less than 0.
+/// A recent fill. The quantity is negative for a sale.
 #[derive(Clone, Debug)]
 pub(super) struct RecentFill {
     at: u64,
@@ -24,7 +24,7 @@ pub(super) struct RecentFill {
 }
 
 impl OrderBook {
-    /// Takes in what was traded, for as long as the broker's list of positions may lack it.
+    /// Remembers a fill for as long as the broker's position list may not include it.
     pub(super) fn record_recent_fill(&mut self, notification: &OrderNotification) {
         let (NotificationKind::Filled(traded) | NotificationKind::Corrected(traded)) =
             &notification.kind
@@ -43,8 +43,9 @@ impl OrderBook {
         });
     }
 
-    /// Takes in how much the account holds of what an order is to close, as its broker says, and how much of that an
-    /// order may close that was made elsewhere. Gives what follows if it is too little for good.
+    /// Checks that the position covers a closing order. `held` is the position reported by the
+    /// broker, and `external` the quantity that external orders may close. Returns a refusal if the
+    /// shortfall cannot be temporary.
     pub(crate) fn check_cover(
         &mut self,
         id: &str,
@@ -61,13 +62,13 @@ impl OrderBook {
         let (min_held, max_held) = position_bounds(held * sign, &new);
         let (reserved, canceling) = self.reserved_quantity(id, &order.request, false);
         let needed = order.quantity();
-        // A stop may be there before the shares that it is to guard.
+        // A stop may be placed before the shares that it protects are bought.
         let is_early = order.request.kind.is_stop()
             && order.request.close_only.is_none()
             && max_held <= Decimal::ZERO
             && new.is_empty();
         let is_covered = is_early || needed <= min_held - reserved - external;
-        // Those that were made elsewhere may have ended since.
+        // External orders may have ended since they were listed.
         let may_be_covered = needed <= max_held - reserved + canceling;
         let others = reserved + external;
         let suffix = match others.is_zero() {
@@ -83,8 +84,8 @@ impl OrderBook {
         (!is_covered && !may_be_covered).then_some(OrderEvent::Refused(reason))
     }
 
-    /// The quantity that an order can trade without opening a position, at least, if the broker says that `held` is
-    /// held and all other orders from here are filled.
+    /// Returns the quantity that an order can certainly trade without opening a position, assuming
+    /// that the broker reports `held` and all our other orders fill.
     pub(crate) fn closable_quantity(
         &self,
         id: &str,
@@ -99,7 +100,8 @@ impl OrderBook {
         min_held - self.reserved_quantity(id, request, true).0
     }
 
-    /// The trades that the broker's positions may lack. Those on an order's side are negative.
+    /// Returns the fills that the broker's positions may not include yet. Fills on the order's side
+    /// are negative.
     fn recent_fill_quantities(&self, request: &OrderRequest, now: u64) -> Vec<Decimal> {
         let trades = self.recent_fills.iter();
         let recent = trades
@@ -109,7 +111,8 @@ impl OrderBook {
             .collect()
     }
 
-    /// What other orders may close of the same position, and how much of that is to be canceled.
+    /// Returns how much of the position other orders may close, and how much of that is being
+    /// canceled.
     fn reserved_quantity(
         &self,
         id: &str,
@@ -132,7 +135,7 @@ impl OrderBook {
                 Some((entry, _)) if other.is_leg => entry,
                 _ => &other.id,
             };
-            // Exits close what their entry has opened.
+            // Exits close only what their entry has filled.
             let opened = match self.orders.get(entry) {
                 Some(entry) if entry.request.exits.is_some() && other.is_leg => entry.filled,
                 _ => other.remaining_quantity(),
@@ -143,7 +146,7 @@ impl OrderBook {
                 .filter(|_| counts_queued && !other.is_leg);
             let pending = pending.map_or(Decimal::ZERO, |terms| terms.quantity - other.filled);
             let left = other.remaining_quantity().min(opened).max(pending);
-            // Of two exits only one is filled.
+            // Only one of two exits can fill.
             let pair = pairs.entry(entry).or_default();
             pair.0 = pair.0.max(left);
             if other.cancel_requested {
@@ -156,8 +159,8 @@ impl OrderBook {
         })
     }
 
-    /// Whether shares that the broker calls promised may get free by themselves: an order that was to close them has
-    /// just ended, or is about to.
+    /// Returns whether shares that the broker reports as reserved may be released soon, because an
+    /// order for them has just ended or is being canceled.
     pub(crate) fn may_release_shares(&self, id: &str, now: u64) -> bool {
         let Some(order) = self.orders.get(id) else {
             return false;
@@ -181,8 +184,8 @@ impl OrderBook {
     }
 }
 
-/// The least and the most that may be held where a broker names this much and may not have counted the last trades.
-/// What is closed was held before, so it was never less than 0.
+/// Returns the minimum and maximum possible position, given the `reported` one and recent fills
+/// that it may not include. The position is assumed never to have been negative.
 fn position_bounds(reported: Decimal, trades: &[Decimal]) -> (Decimal, Decimal) {
     let all: Decimal = trades.iter().sum();
     let mut candidates = Vec::new();
@@ -211,14 +214,14 @@ mod tests {
     fn position_bounds_allow_for_unlisted_fills() {
         for (reported, trades, expected) in [
             (3, &[][..], (3, 3)),
-            // Bought just now: nobody was short before.
+            // Just bought; the account was not short before.
             (0, &[3], (3, 3)),
-            // Bought, and sold again.
+            // Bought and sold again.
             (0, &[3, -3], (0, 0)),
-            // The sale is counted, or not yet.
+            // The sale may or may not be included.
             (5, &[-5], (0, 5)),
             (3, &[3], (3, 6)),
-            // Somebody is short.
+            // A short position.
             (-2, &[], (-2, -2)),
         ] {
             let trades: Vec<Decimal> = trades.iter().copied().map(Decimal::from).collect();

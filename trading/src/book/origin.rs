@@ -1,4 +1,4 @@
-//! PURE: whether an order or a fill at the broker is one of the book's, or external.
+//! PURE: classifies the broker's orders and fills as our own or external.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,17 +14,17 @@ use crate::{
 pub(crate) enum Origin {
     Own,
     External,
-    /// An own order may be at the broker under an id that is not known yet.
+    /// One of our orders may be at the broker under an id that is not known yet.
     Undecided,
 }
 
 impl OrderBook {
-    /// The origins of listed orders, by the broker's ids.
+    /// Returns the origin of each listed order, keyed by broker id.
     pub(crate) fn origins<'a>(&self, listed: &'a [ListedOrder]) -> HashMap<&'a str, Origin> {
         let is_own = |order: &&ListedOrder| self.is_own(&order.report.id, Some(&order.client_id));
         let own = listed.iter().filter(is_own);
         let mut own: HashSet<&str> = own.map(|order| &*order.report.id).collect();
-        // An order that has replaced an own one in the broker's app is own too, and the reverse.
+        // Ownership propagates along replacements made in the broker's app, in both directions.
         loop {
             let is_own = |id: &str| own.contains(id) || self.is_own(id, None);
             let pairs = listed.iter();
@@ -58,7 +58,7 @@ impl OrderBook {
         origins.collect()
     }
 
-    /// The origins of fills. `listed` has those of the orders in the broker's recent lists.
+    /// Returns the origin of each fill. `listed` holds the origins of recently listed orders.
     pub(crate) fn fill_origins(
         &self,
         fills: &[Fill],
@@ -82,8 +82,8 @@ impl OrderBook {
         fills.iter().map(origin).collect()
     }
 
-    /// Whether an order that filled at this time may be the replacement of an own one, which has not
-    /// been polled since.
+    /// Returns whether an order that filled at `at` may be the replacement of one of ours that has
+    /// not been polled since.
     fn may_be_replaced(&self, symbol: &str, instrument: &Instrument, side: Side, at: u64) -> bool {
         let may_be_replaced = |order: &Order| {
             let is_alike = order.request.symbol == symbol && order.request.side == side;
@@ -93,12 +93,12 @@ impl OrderBook {
     }
 
     fn is_own(&self, broker_id: &str, client_id: Option<&str>) -> bool {
-        // A replacement has its order's id, a slash and a number.
+        // A replacement's client id is the order id, a slash and a number.
         let id = client_id.and_then(|name| name.split('/').next());
         self.broker_ids.contains_key(broker_id) || id.is_some_and(|id| self.order(id).is_some())
     }
 
-    /// The symbols of own orders and exits that the broker may have under unknown ids.
+    /// Returns the symbols of our orders and exits whose broker ids are not known yet.
     fn unidentified_symbols(&self) -> HashSet<&str> {
         let is_unidentified = |order: &&Order| {
             let is_oco = order.request.oco_stop.is_some();
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(origin(&book, "1", "MSFT"), Origin::External);
         apply(&mut book, OrderEvent::Reported(report("1")));
         assert_eq!(origin(&book, "2", "AAPL"), Origin::Undecided);
-        // Schwab does not say which order a listed one has replaced.
+        // Schwab does not report which order a listed order replaced.
         let listed = [ListedOrder {
             symbol: "AAPL".into(),
             side: "BUY".into(),
@@ -174,7 +174,7 @@ mod tests {
             ..ListedOrder::default()
         }];
         assert_eq!(book.origins(&listed)["2"], Origin::Undecided);
-        // The user has replaced it in the broker's app.
+        // The user replaced the order in the broker's app.
         let replaced = book.on_poll_result("own", Some(report("2")), 101).unwrap();
         apply(&mut book, replaced);
         let origins = ["1", "2", "3"].map(|order| origin(&book, order, "AAPL"));

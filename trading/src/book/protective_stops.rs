@@ -1,19 +1,19 @@
-//! PURE: stops that guard positions: those that are missing, and exits that have outlived their
-//! position.
+//! PURE: monitoring of protective stops. Detects positions that have lost their stop, and orphaned
+//! exits that have no position left to close.
 
 use rust_decimal::Decimal;
 
 use super::{OrderBook, RECENT_WINDOW_MS};
 use crate::order::{Order, OrderEvent, OrderReport, OrderState};
 
-/// So long it is asked whether a position is held at all, and from one time to the next, in ms. The broker's list of
-/// positions lags behind its trades.
+/// Time for which the broker's positions are rechecked before concluding that nothing is held, and
+/// the interval between checks. The position list lags behind fills.
 const POSITION_CHECK_WINDOW_AND_INTERVAL_MS: (u64, u64) = (60_000, 5_000);
-/// A broker takes no longer to end the one exit for the other, in ms.
+/// Time that a broker is given to cancel one exit after the other has filled.
 const OCO_CANCEL_GRACE_MS: u64 = 10_000;
 
 impl OrderBook {
-    /// Decides whether the exits of an order, or of the one whose exit it is, must be watched.
+    /// Updates whether a bracket needs monitoring. `id` is the entry order or one of its exits.
     pub(super) fn track_bracket(&mut self, id: &str) {
         let is_leg = self.orders.get(id).is_some_and(|order| order.is_leg);
         let entry = match id.rsplit_once('.') {
@@ -30,7 +30,8 @@ impl OrderBook {
         };
     }
 
-    /// Has an order keep the price of an exit that was moved: whatever takes its place has exits with the same prices.
+    /// Copies a modified exit's prices to its entry order, so that a replacement of the entry gets
+    /// the same exits.
     pub(super) fn sync_exit_to_entry(&mut self, id: &str) {
         let exit = self.orders.get(id).filter(|order| order.is_leg);
         let kind = exit.map(|exit| exit.request.kind);
@@ -41,13 +42,13 @@ impl OrderBook {
         }
     }
 
-    /// An exit that is open though nothing is left for it to close, or its user has given it up with the other one; and
-    /// since when.
+    /// Returns an exit that is still open although nothing is left to close or the user canceled
+    /// its sibling, and the time since when.
     fn orphaned_exit(&self, entry: &str) -> Option<(u64, &Order)> {
         let order = self.orders.get(entry)?;
         let (left, exits) = self.exit_pair(entry)?;
         let (is_oco, is_over) = (order.request.oco_stop.is_some(), order.state.is_final());
-        // Otherwise more may be opened.
+        // An entry that is still working may open more.
         let is_closed = left <= Decimal::ZERO && (is_oco || is_over);
         let is_given_up =
             is_oco && (is_over && order.cancel_requested || order.awaits_oco_stop_cancel());
@@ -60,8 +61,9 @@ impl OrderBook {
         (is_closed || is_given_up).then_some((since.max(order.updated_at), open))
     }
 
-    /// Exits that could only open a position by now. One ends the other at every broker; but that a group of orders is
-    /// still one after it was changed is not in all documents.
+    /// Returns the orphaned exits to cancel, which could now only open a position. Every broker
+    /// cancels one exit when the other fills, but not all document that the link survives a
+    /// modification.
     pub(super) fn orphaned_exits(&self) -> impl Iterator<Item = &Order> {
         let all = self
             .orphaned_brackets
@@ -72,8 +74,8 @@ impl OrderBook {
         all.filter(is_late).map(|(_, exit)| exit)
     }
 
-    /// The exits of an order, and how much they have still to close. An order that closes what was held before is an exit
-    /// itself: there the broker takes from the one what the other has filled.
+    /// Returns the quantity that an order's exits still have to close, and the two exits. An OCO
+    /// order is itself the take-profit; the broker reduces each leg by the other's fills.
     fn exit_pair(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
         let order = self.orders.get(entry)?;
         let [profit, loss] = exit_ids(entry).map(|exit| self.orders.get(&exit));
@@ -88,7 +90,7 @@ impl OrderBook {
         Some((order.filled - profit.filled - loss.filled, [profit, loss]))
     }
 
-    /// What is held of an order that has exits, and these.
+    /// Returns the quantity still held that the order's stop should protect, and the two exits.
     fn protected_position(&self, entry: &str) -> Option<(Decimal, [&Order; 2])> {
         let (protected_quantity, [profit, loss]) = self.exit_pair(entry)?;
         let order = self.orders.get(entry)?;
@@ -98,16 +100,18 @@ impl OrderBook {
             .then_some((protected_quantity, [profit, loss]))
     }
 
-    /// Orders that should stop a loss and do not, how much is held without them, and when that is to be looked into.
+    /// Returns the stops that are no longer protecting their position, each with the time to check
+    /// it and the exposed quantity.
     pub(super) fn unprotected(&self, now: u64) -> impl Iterator<Item = (u64, &Order, Decimal)> {
         let lost = self.open_brackets.iter().filter_map(move |entry| {
             let (quantity, [profit, loss]) = self.protected_position(entry)?;
-            // The broker ends the one as soon as the other is filled: that must have been looked at.
+            // The broker cancels the stop when the take-profit fills, so the take-profit must have
+            // been polled since.
             let is_gone = loss.state.is_final() && profit.is_confirmed_since(loss.updated_at);
             let is_new = now < loss.updated_at + RECENT_WINDOW_MS;
             (is_gone && is_new).then_some((0, loss, quantity))
         });
-        // They were to take the place of others, and the broker does not take them.
+        // Replacement stops that the broker has not accepted.
         let missed = self.open().filter_map(|order| {
             let (since, quantity) = order.missing_stop()?;
             Some((
@@ -125,7 +129,8 @@ impl OrderBook {
             .map(move |(at, order, quantity)| (at.max(next_check_at(order)), order, quantity))
     }
 
-    /// Takes in how much the account holds of what an order was to guard, if the broker says that; gives what follows.
+    /// Handles the position check for a lost stop; `held` is `None` if the broker did not respond.
+    /// Returns the `Unprotected` event once the result is certain.
     pub(crate) fn on_unprotected_check(
         &mut self,
         id: &str,
@@ -140,14 +145,14 @@ impl OrderBook {
         match held {
             Some(held) if held > Decimal::ZERO => Some(OrderEvent::Unprotected(quantity.min(held))),
             _ if now < since + POSITION_CHECK_WINDOW_AND_INTERVAL_MS.0 => None,
-            // It was closed elsewhere.
+            // The position was closed externally.
             Some(_) => Some(OrderEvent::Unprotected(Decimal::ZERO)),
             None => Some(OrderEvent::Unprotected(quantity)),
         }
     }
 }
 
-/// The exits of an order: the one that takes the profit, and the one that stops the loss.
+/// Returns the ids of an order's take-profit and stop-loss exits.
 pub(super) fn exit_ids(entry: &str) -> [String; 2] {
     ["profit", "loss"].map(|exit| format!("{entry}.{exit}"))
 }

@@ -1,4 +1,4 @@
-//! PURE: the broker's lists of orders, and what follows from them.
+//! PURE: reconciles the order book with the broker's lists of open and closed orders.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,7 +8,7 @@ use super::{OrderBook, RECENT_WINDOW_MS};
 use crate::order::{BrokerStatus, ListedOrder, Order, OrderEvent, OrderReport};
 
 impl OrderBook {
-    /// What of a list is none of these orders.
+    /// Returns the listed orders that are external, that is, not in this book.
     pub(crate) fn filter_external(&self, mut listed: Vec<ListedOrder>) -> Vec<ListedOrder> {
         let all = self.orders.values();
         let (ids, names): (Vec<_>, Vec<_>) = all.partition(|order| order.last_report.is_some());
@@ -29,7 +29,7 @@ impl OrderBook {
         listed
     }
 
-    /// Takes in which orders the broker has as open: nothing is unknown of those.
+    /// Marks the orders that the broker lists as open as reconciled.
     pub(crate) fn reconcile_open_orders(&mut self, open: &[ListedOrder]) {
         let open: HashSet<&str> = open.iter().map(|listed| &*listed.report.id).collect();
         let orders = &self.orders;
@@ -39,7 +39,7 @@ impl OrderBook {
         });
     }
 
-    /// Takes in what a list has of orders that have ended; gives what is new.
+    /// Reconciles the book with the broker's list of closed orders. Returns the events to journal.
     pub(crate) fn reconcile_closed_orders(
         &mut self,
         listed: &[ListedOrder],
@@ -55,7 +55,8 @@ impl OrderBook {
         let new = self.orders.values_mut().filter_map(|order| {
             let last_report = order.last_report.as_ref()?;
             let listed = listed.get(&*last_report.id)?;
-            // Where its exits are not known yet, a look finds them: after its end, nobody would.
+            // Leave orders with unknown exits to a poll, which finds the exits. A finished order
+            // would not be polled again.
             if order.has_exits() && last_report.legs.is_empty() {
                 return None;
             }
@@ -85,7 +86,8 @@ impl OrderBook {
                 cost: earlier.1 + listed.report.cost,
                 ..last_report.clone()
             };
-            // What it has replaced is not in the list.
+            // The list omits the fills of replaced orders, so skip it unless those are already
+            // known.
             let is_complete = last_report.replace_chain.is_some() || listed.replaces.is_none();
             let event = is_complete.then(|| order.on_found(report, now))??;
             Some((order.id.clone(), event))
@@ -93,7 +95,7 @@ impl OrderBook {
         late.into_iter().chain(new).collect()
     }
 
-    /// Whether an order has ended within a day: it may have been filled all the same.
+    /// Returns whether an order ended within the last day, and so may still get a late fill.
     pub(crate) fn has_recently_ended_order(&self, now: u64) -> bool {
         let ended = self.orders.values().filter_map(Order::ended_at);
         ended

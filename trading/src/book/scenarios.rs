@@ -1,6 +1,7 @@
-//! Random runs of orders at a broker that loses requests and answers, with a program that dies in
-//! between. As brokers do, it lets cancels wait for the open, fills orders that it has called
-//! canceled, keeps their shares a moment longer, and changes open orders in place.
+//! Randomized simulation of orders against a broker that loses requests and responses, with trader
+//! crashes in between. Like real brokers, the simulated one delays cancels until the open, fills
+//! orders after reporting them canceled, releases their shares late, and modifies open orders in
+//! place.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,17 +28,16 @@ fn new_book(is_repeatable: bool) -> OrderBook {
     empty_book
 }
 
-/// An order, as the broker has it.
+/// An order as the simulated broker stores it.
 #[derive(Clone, Default)]
 struct BrokerOrder {
-    /// When it came.
     received_at: u64,
     quantity: i64,
     filled: i64,
     status: BrokerStatus,
-    /// When it ends, as its end is wanted.
+    /// Time at which a requested cancel takes effect.
     cancels_at: Option<u64>,
-    /// When more is filled of it, though it was canceled.
+    /// Time at which the order gets another fill despite being canceled.
     late_fill_at: Option<u64>,
 }
 
@@ -71,21 +71,21 @@ impl BrokerOrder {
 #[derive(Default)]
 struct Simulation {
     chance: Rng,
-    /// Whether the broker knows orders by our names.
+    /// Whether the broker stores our client order ids.
     has_client_ids: bool,
     now: u64,
     book: OrderBook,
     journal: Vec<JournalRecord>,
     broker: BTreeMap<String, BrokerOrder>,
-    /// Requests that arrive later: when, for which order, and for how many shares.
+    /// Requests still in transit: arrival time, client id and quantity.
     delayed_requests: Vec<(u64, String, i64)>,
     notified: Vec<OrderNotification>,
     faults_disabled: bool,
-    /// When the last order ended that somebody has canceled.
+    /// Time at which the latest cancel took effect.
     last_canceled_at: u64,
-    /// When the list of those that have ended was looked at.
+    /// Time at which closed orders were last listed.
     closed_listed_at: u64,
-    /// Those that were filled after their end: then too much may be bought, if another one was sent by then.
+    /// Orders with a late fill. These may be overfilled if a replacement had already been sent.
     filled_after_cancel: BTreeSet<String>,
 }
 
@@ -133,12 +133,12 @@ impl Simulation {
         self.record(&number.to_string(), OrderEvent::Submitted(request));
     }
 
-    /// Something goes wrong, one time in so many.
+    /// Returns `true` with probability `1 / one_in`, unless faults are disabled.
     fn roll_fault(&mut self, one_in: u32) -> bool {
         !self.faults_disabled && self.chance.u32(0..one_in) == 0
     }
 
-    /// Something else is wanted of an order.
+    /// Requests a replacement with a random quantity.
     fn request_replace(&mut self, id: &str) {
         let terms = ReplaceRequest {
             kind: OrderType::Market,
@@ -166,7 +166,7 @@ impl Simulation {
             self.has_client_ids || !self.broker.contains_key(name),
             "{name} is there twice"
         );
-        // What it has, it refuses.
+        // The broker ignores a duplicate client id.
         self.broker.entry(name.to_owned()).or_insert(new);
     }
 
@@ -188,11 +188,11 @@ impl Simulation {
             return self.crash_and_restart();
         }
         if self.roll_fault(8) {
-            // It never arrives.
+            // The request is lost.
             return;
         }
         if name.contains('/') && self.roll_fault(4) {
-            // What the one before was to sell is still promised to it.
+            // The shares are still reserved for the replaced order.
             return self.record(id, OrderEvent::Unsent("no shares are free".into()));
         }
         if self.roll_fault(6) {
@@ -200,7 +200,8 @@ impl Simulation {
             return self.delayed_requests.push((at, name, quantity));
         }
         if self.roll_fault(6) {
-            // It may be rejected for what an earlier request of the same order has taken.
+            // The rejection may be caused by funds that an earlier request for the same order has
+            // used.
             return self.record(id, OrderEvent::Rejected("too little money".into()));
         }
         self.deliver_to_broker(&name, quantity, self.now);
@@ -247,7 +248,7 @@ impl Simulation {
         }
     }
 
-    /// Looks at an order that one was before.
+    /// Polls an order that this one replaced.
     fn poll_predecessor(&mut self, id: &str, which: usize) {
         let predecessor = self.book.order(id).unwrap().as_predecessor(which).unwrap();
         let broker_order = self.broker.get(&predecessor.client_id());
@@ -257,7 +258,7 @@ impl Simulation {
         }
     }
 
-    /// Looks at the list of those that have ended.
+    /// Lists the closed orders and reconciles the book with them.
     fn reconcile_closed_orders(&mut self) {
         let closed = self.broker.iter();
         let closed = closed.filter(|(_, broker_order)| broker_order.status != BrokerStatus::Open);
@@ -272,7 +273,7 @@ impl Simulation {
         }
     }
 
-    /// Asks the broker for the end of an order.
+    /// Sends a cancel request to the broker.
     fn cancel(&mut self, id: &str) {
         if self.book.order(id).unwrap().needs_cancel_for_replace() {
             self.record(id, OrderEvent::CancelingForReplace);
@@ -292,7 +293,7 @@ impl Simulation {
         }
     }
 
-    /// What somebody has canceled ends, and may be filled all the same.
+    /// Completes due cancels, and gives some canceled orders a late fill.
     fn complete_cancels(&mut self) {
         for (name, broker_order) in &mut self.broker {
             let is_due = |at: &mut u64| *at <= self.now;
@@ -320,7 +321,7 @@ impl Simulation {
         }
     }
 
-    /// Somebody changes an order in the broker's own app, or a split does.
+    /// Changes an order's quantity at the broker, as a split or the broker's app would.
     fn modify_at_broker(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
         let name = order.client_id();
@@ -336,7 +337,7 @@ impl Simulation {
         }
     }
 
-    /// Somebody looks, and says which order it is.
+    /// Resolves ambiguous orders as an operator would.
     fn resolve_manually(&mut self) {
         let orders = self.book.orders();
         let ambiguous = orders.filter(|order| order.state == OrderState::NeedsReview);
@@ -425,7 +426,8 @@ impl Simulation {
         }
     }
 
-    /// The user was told of each share once, in order, whatever was repeated.
+    /// Returns the filled quantity that the user was notified of, asserting that each share was
+    /// notified once and in order despite retries.
     fn notified_quantity(&self, id: &str) -> Decimal {
         let mut known = BTreeMap::new();
         let mut sum = Decimal::ZERO;
@@ -448,7 +450,7 @@ impl Simulation {
         sum
     }
 
-    /// What other orders at the broker have filled of one.
+    /// Returns the quantity filled by the order's other broker orders.
     fn filled_by_predecessors(&self, order: &Order, report: &OrderReport) -> Decimal {
         let is_same_order = |name: &str| name.split('/').next() == Some(&*order.id);
         let filled_by_predecessors = self.broker.iter().filter(|(name, broker_order)| {
@@ -479,7 +481,7 @@ impl Simulation {
             let requested = records.filter_map(|record| match &record.event {
                 OrderEvent::Submitted(request) => Some(request.quantity),
                 OrderEvent::ReplaceRequested(terms) => Some(terms.quantity),
-                // Changed there.
+                // The quantity may have been modified at the broker.
                 OrderEvent::Reported(report) => Some(
                     self.filled_by_predecessors(order, report)
                         + report.current_terms.as_ref()?.quantity,
@@ -489,7 +491,7 @@ impl Simulation {
             let was_filled_late = self.filled_after_cancel.contains(id);
             let is_right = was_filled_late || Some(order.filled) <= requested.max();
             assert!(is_right, "too many: {order:?}");
-            // It may have ended for another one that came too late.
+            // The order may have been canceled for a replacement that missed its deadline.
             let is_over = |broker_order: &BrokerOrder| {
                 broker_order.status == BrokerStatus::Canceled && !order.cancel_requested
             };
@@ -556,7 +558,7 @@ fn run_scenarios(has_client_ids: bool) {
             sim.book.next_notification().is_none() && orders.all(|order| order.state.is_final())
         };
         let mut turns = 0;
-        // What was not there may still come.
+        // Keep running: delayed requests and late fills may still arrive.
         while !is_done(&sim)
             || !sim.delayed_requests.is_empty()
             || turns < 200
@@ -605,7 +607,7 @@ fn reports_converge_in_any_order() {
     }
 }
 
-/// With few requests, each order gets its turn, and something is left for new ones.
+/// Under a low rate limit every order is polled in turn, and capacity is left for new orders.
 #[test]
 fn low_rate_limit_starves_no_order() {
     let mut sim = Simulation::new(1);
@@ -653,7 +655,7 @@ fn unsent_order_expires_and_missing_order_becomes_not_placed() {
     sim.poll("1");
     let state = |sim: &Simulation| sim.book.order("1").unwrap().state;
     assert_eq!(state(&sim), OrderState::Working, "it may come back");
-    // It was there in between.
+    // The order reappears, which resets the timeout.
     sim.broker
         .insert("1".into(), BrokerOrder::new(0, BrokerStatus::Open));
     sim.poll("1");

@@ -1,4 +1,4 @@
-//! Tests of single things that happen to orders.
+//! Unit tests of the order book, one situation each.
 
 use rust_decimal::Decimal;
 
@@ -15,7 +15,7 @@ fn dec(decimal: i64) -> Decimal {
     Decimal::from(decimal)
 }
 
-/// Two exits: a limit of 12, and a stop of 8.
+/// Take-profit at 12 and stop-loss at 8.
 const EXITS: BracketExits = BracketExits {
     take_profit: OrderType::Limit {
         limit: Decimal::from_parts(12, 0, 0, false, 0),
@@ -25,7 +25,7 @@ const EXITS: BracketExits = BracketExits {
     },
 };
 
-/// A view of an order for which all shares cost the same.
+/// Builds a report in which all shares were filled at the same price.
 fn report(id: &str, filled: i64, price: i64, status: BrokerStatus) -> OrderReport {
     OrderReport {
         id: id.into(),
@@ -37,7 +37,7 @@ fn report(id: &str, filled: i64, price: i64, status: BrokerStatus) -> OrderRepor
     }
 }
 
-/// An order in a list, whoever has made it.
+/// Builds an entry of the broker's order list.
 fn listed(name: &str, replaces: Option<&str>, report: OrderReport) -> ListedOrder {
     ListedOrder {
         client_id: name.into(),
@@ -47,7 +47,7 @@ fn listed(name: &str, replaces: Option<&str>, report: OrderReport) -> ListedOrde
     }
 }
 
-/// What the broker says that an order is for.
+/// Builds the current terms of an order, as the broker reports them.
 fn terms_at_broker(quantity: i64, stop: Option<i64>) -> Option<CurrentTerms> {
     Some(CurrentTerms {
         quantity: dec(quantity),
@@ -56,7 +56,7 @@ fn terms_at_broker(quantity: i64, stop: Option<i64>) -> Option<CurrentTerms> {
     })
 }
 
-/// The orders of an account, and a clock.
+/// An order book with a fake clock and a record of its notifications.
 struct Fixture {
     book: OrderBook,
     now: u64,
@@ -64,7 +64,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// With order 1 for five shares, which has been sent.
+    /// Creates a book in which order 1, for five shares, has been sent.
     fn new(exits: Option<BracketExits>) -> Self {
         let mut book = OrderBook::new(NonZeroU32::new(200).unwrap());
         (book.may_send, book.is_confirmed) = (true, true);
@@ -103,7 +103,7 @@ impl Fixture {
         }
     }
 
-    /// A new order for what order 1 was for, changed so, leaves.
+    /// Submits and sends a copy of order 1, modified by `change`.
     fn send_order(&mut self, order: &str, change: impl FnOnce(&mut OrderRequest)) {
         let mut request = self.book.order("1").unwrap().request.clone();
         change(&mut request);
@@ -111,7 +111,7 @@ impl Fixture {
         self.apply(order, OrderEvent::Sending);
     }
 
-    /// Other terms, for 5 s.
+    /// Builds a replace request that is valid for 5 s.
     fn replace_request(&self, kind: OrderType, quantity: i64) -> ReplaceRequest {
         ReplaceRequest {
             kind,
@@ -120,13 +120,13 @@ impl Fixture {
         }
     }
 
-    /// Something else is wanted of an order.
+    /// Requests the replacement of an order.
     fn request_replace(&mut self, order: &str, kind: OrderType, quantity: i64) {
         let replace_request = self.replace_request(kind, quantity);
         self.apply(order, OrderEvent::ReplaceRequested(replace_request));
     }
 
-    /// The broker is asked, and says this.
+    /// Polls an order, with `report` as the broker's response.
     fn poll(&mut self, order: &str, report: OrderReport) {
         self.now += 1;
         if let Some(event) = self.book.on_poll_result(order, Some(report), self.now) {
@@ -139,7 +139,7 @@ impl Fixture {
     }
 }
 
-/// Waits for what is to be done.
+/// Advances the clock to the next action and returns it.
 fn next_action(fixture: &mut Fixture) -> (String, OrderAction) {
     loop {
         match fixture.book.next_action(fixture.now) {
@@ -153,7 +153,7 @@ fn next_action(fixture: &mut Fixture) -> (String, OrderAction) {
     }
 }
 
-/// Goes on until something else is to be done than to look.
+/// Skips polls and returns the next other action.
 fn next_non_poll_action(fixture: &mut Fixture) -> OrderAction {
     loop {
         match next_action(fixture) {
@@ -192,7 +192,8 @@ fn stale_final_report_with_fewer_fills_is_ignored() {
     assert_eq!(fixture.state("1"), OrderState::Working);
 }
 
-/// What users add up is what they hold, also if a trade is taken back, and no id comes twice.
+/// Notified quantities must add up to the position even if a trade is busted, and ids must be
+/// unique.
 #[test]
 fn fill_correction_is_notified_once_confirmed() {
     let mut fixture = Fixture::new(None);
@@ -225,7 +226,7 @@ fn fill_correction_is_notified_once_confirmed() {
     assert_eq!((shares, cost), (dec(5), dec(55)));
 }
 
-/// The views of both exits, as they stand under their entry.
+/// Builds the report of a filled entry order with both its exits.
 fn bracket_report(profit: (i64, BrokerStatus), loss: (i64, BrokerStatus)) -> OrderReport {
     OrderReport {
         legs: vec![
@@ -251,14 +252,14 @@ fn lost_stop_is_notified_once() {
         assert!(!warn(&fixture));
         fixture
     };
-    // The profit is taken, and the broker ends the stop: whichever is seen first.
+    // The take-profit fills and the broker cancels the stop; either may be seen first.
     let mut fixture = bought();
     fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
     assert!(!warn(&fixture));
     fixture.poll("1.profit", report("p", 5, 12, BrokerStatus::Filled));
     assert!(!warn(&fixture));
 
-    // Only the stop is gone.
+    // Only the stop is canceled.
     let mut fixture = bought();
     fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
     fixture.poll("1.profit", report("p", 2, 12, BrokerStatus::Open));
@@ -275,13 +276,13 @@ fn lost_stop_is_notified_once() {
         NotificationKind::Unprotected(held)
     );
 
-    // Both have ended in the evening.
+    // Both exits expired at the close.
     let mut fixture = bought();
     let over = (0, BrokerStatus::Expired);
     fixture.apply("1", OrderEvent::Reported(bracket_report(over, over)));
     assert!(warn(&fixture));
 
-    // Whoever takes back the one exit loses the other, and may not know it.
+    // Canceling one exit also cancels the other, which the user may not expect.
     let mut fixture = bought();
     fixture.apply("1.profit", OrderEvent::CancelRequested);
     fixture.poll("1.profit", report("p", 0, 12, BrokerStatus::Canceled));
@@ -290,7 +291,7 @@ fn lost_stop_is_notified_once() {
     fixture.now += RECENT_WINDOW_MS + 1;
     assert!(!warn(&fixture), "it is no news any more");
 
-    // Its owner wanted that.
+    // The user canceled the stop on purpose.
     let mut fixture = bought();
     fixture.apply("1.loss", OrderEvent::CancelRequested);
     fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
@@ -321,7 +322,7 @@ fn replacement_order_gets_new_exits() {
         fixture.book.next_action(fixture.now),
         NextAction::Run("1".into(), OrderAction::Cancel)
     );
-    // The program has died in between, and has to look at all three.
+    // After a crash at this point, the entry and both exits must be reconciled.
     fixture.book.finish_replay(fixture.now);
     assert!(fixture.book.is_reconciling());
     fixture.poll("1", waiting(BrokerStatus::Canceled));
@@ -350,7 +351,7 @@ fn replacement_order_gets_new_exits() {
     );
 }
 
-/// Somebody has changed it in the broker's own app.
+/// The user replaced the order in the broker's app.
 #[test]
 fn order_replaced_at_broker_adopts_new_terms() {
     let mut fixture = Fixture::new(None);
@@ -368,7 +369,7 @@ fn order_replaced_at_broker_adopts_new_terms() {
     };
     fixture.poll("1", replaced.clone());
     assert_eq!(fixture.book.order("1").unwrap().request.quantity, dec(4));
-    // The list has its own share only.
+    // The list shows only the replacement's own fills.
     let listed = |filled| {
         listed(
             "new",
@@ -390,7 +391,7 @@ fn order_replaced_at_broker_adopts_new_terms() {
     };
     assert_eq!((report.filled, report.cost), (dec(4), dec(40)));
 
-    // A former release has not noted what belongs to which.
+    // Earlier releases did not journal which fills belong to the replaced order.
     let old = OrderReport {
         replace_chain: None,
         predecessor: None,
@@ -425,7 +426,7 @@ fn external_orders_are_distinguished_from_own() {
             .map(|listed| listed.report.id)
             .collect::<Vec<_>>()
     };
-    // Its answer is still under way.
+    // The response to the send is still in flight.
     assert_eq!(external(&fixture, &all), ["x"]);
     fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
     assert_eq!(external(&fixture, &all), ["x"]);

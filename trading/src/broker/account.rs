@@ -1,8 +1,9 @@
-//! PURE: choice of the account that is traded, where a login reaches several.
+//! PURE: selects the account to trade when a login gives access to several.
 
 use super::BrokerError;
 
-/// The account that is traded. Where there are several, somebody must have chosen: the first may be a pension.
+/// Returns the account to trade. With several available, one must have been selected explicitly:
+/// the first could be a retirement account.
 pub(crate) fn select_account<'a>(
     available: &'a [String],
     selected: Option<&str>,
@@ -42,7 +43,7 @@ mod tests {
         assert_eq!(select_account(&both, Some("22222222")), Ok("22222222"));
         assert!(select_account(&both, Some("3")).is_err());
         assert_eq!(select_account(&both[..1], None), Ok("11111111"));
-        // Not even if it is the only one.
+        // A selection must match even if there is only one account.
         assert!(select_account(&both[..1], Some("22222222")).is_err());
         assert!(matches!(
             select_account(&[], None),

@@ -1,4 +1,4 @@
-//! Alpaca's trading API.
+//! Client for Alpaca's Trading API.
 
 use std::{
     collections::HashSet,
@@ -46,13 +46,13 @@ pub(crate) mod oauth;
 mod parse;
 mod transfers;
 
-/// A stream that is silent for longer is dead: it answers pings.
+/// Idle time after which the stream is pinged, and after a second such period considered dead.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Of orders that have ended, the newer ones are looked at again.
+/// Age of the oldest closed orders that are listed for reconciliation.
 const CLOSED_ORDERS_WINDOW: Duration = Duration::from_secs(24 * 3_600);
 
-/// How requests are authenticated.
+/// Authentication method for Alpaca requests.
 pub(crate) enum Auth {
     Key(Credentials),
     OAuth(Arc<BrokerLogin>),
@@ -63,12 +63,12 @@ pub(crate) struct Alpaca {
     url: String,
     auth: Auth,
     rate_limiter: RequestLimiter,
-    /// Whether it is an exchange with play money.
+    /// Whether the server is the simulated exchange.
     is_simulated: AtomicBool,
 }
 
 impl Alpaca {
-    /// `url` is where its API begins, `rate` how many requests it takes in a minute.
+    /// Creates a client. `url` is the API's base URL, and `rate` the allowed requests per minute.
     pub(crate) fn new(client: HttpClient, url: &str, auth: Auth, rate: NonZeroU32) -> Self {
         Self {
             client,
@@ -117,7 +117,7 @@ impl Alpaca {
             .store(response.headers.contains_key(SIMULATED_HEADER), Relaxed);
         let response = parse_response(&response);
         match (&response, &self.auth) {
-            // Market data has a limit and a scope of its own.
+            // Market data has its own rate limit and OAuth scope.
             _ if url != self.url => {}
             (Err(BrokerError::RateLimited(delay)), _) => self.rate_limiter.pause(*delay),
             (Err(BrokerError::Unauthorized(reason)), Auth::OAuth(login)) => {
@@ -134,7 +134,8 @@ impl Alpaca {
         self.request(Method::GET, &path, None).await
     }
 
-    /// What was filled of an order since it was seen, if its trades tell that. Its average price says little of a part.
+    /// Sums an order's executions since the last report. The rounded average price is too coarse to
+    /// price a partial fill.
     async fn fills_since(
         &self,
         report: &OrderReport,
@@ -150,7 +151,7 @@ impl Alpaca {
         Some(sum_fills_after(&trades, &report.id, last_report.filled))
     }
 
-    /// An order together with those that it has replaced and that have replaced it, and its exits.
+    /// Builds the report of an order, including its chain of replacements and its exits.
     async fn report_with_legs(
         &self,
         found: Value,
@@ -169,7 +170,8 @@ impl Alpaca {
         Ok(full_report)
     }
 
-    /// The last in a row of orders that have replaced each other, with what all have filled.
+    /// Follows a chain of replacements to its last order. The returned report includes the fills of
+    /// the whole chain.
     async fn follow_replacements(
         &self,
         mut found: Value,
@@ -185,7 +187,7 @@ impl Alpaca {
             },
             None => self.predecessor_fills(&found).await?,
         };
-        // Until then, the old one may still be filled.
+        // Until its status is `replaced`, the old order can still fill.
         while found["status"] == "replaced"
             && let Some(next) = found["replaced_by"].as_str()
         {
@@ -202,7 +204,7 @@ impl Alpaca {
         Ok((found, report))
     }
 
-    /// What the orders have filled that this one has replaced.
+    /// Returns the total fills of the orders that this order replaced.
     async fn predecessor_fills(&self, found: &Value) -> Result<FillTotals, BrokerError> {
         let mut fills = FillTotals::default();
         let mut previous_id = found["replaces"].as_str().map(str::to_owned);
@@ -226,9 +228,9 @@ impl Broker for Alpaca {
         self.rate_limiter.paused_for()
     }
 
-    /// Its documents: «if the existing open order is filled before the replacing order reaches the execution venue, the
-    /// replacing order is rejected». An order that is filled in part is replaced by one for all of it, as people report:
-    /// so only those of which nothing is filled are changed.
+    /// Alpaca's documentation: «if the existing open order is filled before the replacing order
+    /// reaches the execution venue, the replacing order is rejected». Users report that a partly
+    /// filled order is replaced by one for the full quantity, so only unfilled orders are modified.
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
         let Some(last_report) = &order.last_report else {
             return Err(BrokerError::Rejected("the order is not known yet".into()));
@@ -317,7 +319,7 @@ impl Broker for Alpaca {
         if order.has_exits()
             && let Some(id) = found["id"].as_str()
         {
-            // The exits are shown only to whoever asks by the broker's name.
+            // Exits are included only when the order is fetched by broker id.
             self.ready().await;
             found = self.get_order(id).await?;
         }
@@ -351,7 +353,7 @@ impl Broker for Alpaca {
         let day_change = equities.map(|(now, previous_id)| now - previous_id);
         Ok(AccountSnapshot {
             account_number: number.to_owned(),
-            // So the broker marks accounts on paper.
+            // Alpaca's paper account numbers start with `PA`.
             is_live: !number.starts_with("PA"),
             is_simulated: self.is_simulated.load(Relaxed),
             cash: decimal_or_zero(&account["cash"]),
@@ -451,7 +453,7 @@ impl Broker for Alpaca {
             ping_sent = false;
             let payload: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
             match payload["stream"].as_str() {
-                // What happened before is not told.
+                // Updates from before the subscription are not replayed.
                 Some("listening") => on_update(None),
                 Some("authorization") if payload["data"]["status"] == "unauthorized" => {
                     return Err(BrokerError::Unauthorized(

@@ -1,18 +1,19 @@
-//! Interactive Brokers' Web API: through its gateway, where a person logs in, or with a login of the program's own.
+//! Client for Interactive Brokers' Web API, either through its Client Portal gateway (where a
+//! person logs in) or with the trader's own OAuth credentials.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `link` | requests, and the session that they need |
-//! | `session` | the login of a program |
-//! | `tickets` | PURE: orders as they are sent |
-//! | `questions` | PURE: what is answered when the broker asks back |
-//! | `answers` | PURE: what the broker says to a new order |
-//! | `orders` | PURE: its lists of orders and trades |
-//! | `proof` | PURE: what they prove of an order |
-//! | `lookup` | asks what became of orders |
-//! | `funds` | PURE: what an account is worth |
-//! | `fills` | what was traded |
-//! | `fees` | PURE: what it charges |
+//! | `api_client` | HTTP requests and the brokerage session |
+//! | `auth` | OAuth login with a private key |
+//! | `tickets` | PURE: request bodies of orders |
+//! | `confirmations` | PURE: answers to the broker's confirmation prompts |
+//! | `responses` | PURE: parses responses to new and modified orders |
+//! | `orders` | PURE: parses the lists of orders and trades |
+//! | `reconcile` | PURE: derives an order's state from those lists |
+//! | `lookup` | fetches what is needed to reconcile an order |
+//! | `portfolio` | PURE: parses balances and positions |
+//! | `fills` | executions |
+//! | `fees` | PURE: commissions |
 
 use std::{
     collections::{HashMap, HashSet},
@@ -68,32 +69,32 @@ mod tickets;
 
 pub(crate) use auth::IbkrCredentials;
 
-/// A session ends unless somebody says now and then that it is wanted.
+/// Interval between keepalive ("tickle") requests, without which the session expires.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(50);
-/// Questions that one order may raise.
+/// Maximum number of confirmation prompts for one order.
 const MAX_CONFIRMATIONS: usize = 20;
-/// Positions that a page has, and pages that are read.
+/// Number of positions per page, and maximum number of pages read.
 const POSITIONS_PAGE_SIZE_AND_MAX_PAGES: (usize, usize) = (100, 100);
 
 pub(crate) struct Ibkr {
     client: IbkrClient,
-    /// The account that is meant, if the login has several.
+    /// Account to trade, if the login has several.
     pub(crate) selected_account: Option<String>,
-    /// What its owner allows answers some of the broker's questions.
+    /// The account's risk limits, which decide some confirmation prompts.
     pub(crate) limits: RiskLimits,
-    /// The account's number, and whether it is on paper.
+    /// The account number, and whether it is a paper account.
     account: OnceCell<(String, bool)>,
-    /// The numbers of contracts, by their symbols.
+    /// Cache of contract ids by symbol.
     contracts: Mutex<HashMap<String, u64>>,
     list_cache: ListCache,
-    /// The currency that the account is kept in.
+    /// The account's base currency.
     currency: Mutex<Option<String>>,
-    /// What was won today, as its stream says.
+    /// Today's profit or loss, from the stream.
     daily_pnl: Mutex<Option<Decimal>>,
 }
 
 impl Ibkr {
-    /// `url` is where its API begins, `rate` how many requests it takes in a minute.
+    /// Creates a client. `url` is the API's base URL, and `rate` the allowed requests per minute.
     pub(crate) fn new(
         client: HttpClient,
         url: &str,
@@ -132,7 +133,7 @@ impl Ibkr {
         if let Some(known) = contracts.get(symbol) {
             return Ok(*known);
         }
-        // It writes a space where others have a point.
+        // IBKR writes share classes with a space instead of a dot.
         let name = symbol.replace('.', " ");
         let query = form_urlencoded::Serializer::new(String::new())
             .append_pair("symbols", &name)
@@ -149,7 +150,7 @@ impl Ibkr {
         Ok(number)
     }
 
-    /// What an order is sent to, and what is sent.
+    /// Returns the request path and body for placing an order.
     async fn order_path_and_body(&self, order: &Order) -> Result<(String, Value), BrokerError> {
         let account = &self.account().await?.0;
         let contract = self.contract_id(&order.request.symbol).await?;
@@ -157,8 +158,8 @@ impl Ibkr {
         Ok((format!("/iserver/account/{account}/orders"), body))
     }
 
-    /// Sends an order, or a change of one, and answers what the broker asks back. Gives what it has taken, and why it has
-    /// refused parts of that.
+    /// Submits a new or modified order and answers the confirmation prompts. Returns the accepted
+    /// order and the rejection reasons of any legs.
     async fn submit(
         &self,
         path: &str,
@@ -184,11 +185,11 @@ impl Ibkr {
                 .post(&path, &json!({ "confirmed": is_confirmed }))
                 .await;
             if !is_confirmed {
-                // Without a yes, it is not taken.
+                // An unconfirmed order is not placed.
                 return Err(BrokerError::Rejected(prompt.text));
             }
             response = match reply {
-                // Something has made the question void: this one can be sent again.
+                // Another request invalidated the prompt, so the order can be sent again.
                 Err(BrokerError::Rejected(reason)) => {
                     return Err(BrokerError::Indeterminate(reason));
                 }
@@ -200,7 +201,7 @@ impl Ibkr {
         ))
     }
 
-    /// All that the account holds.
+    /// Fetches all position rows of the account.
     async fn fetch_positions(&self, account: &str) -> Result<Vec<Value>, BrokerError> {
         let rows = |found: Value| match found {
             Value::Array(rows) => Ok(rows),
@@ -210,14 +211,14 @@ impl Ibkr {
         };
         let path = format!("/portfolio2/{account}/positions");
         match self.client.get(&path).await {
-            // Older gateways have pages alone.
+            // Older gateways have only the paginated endpoint.
             Err(BrokerError::Indeterminate(_)) => {}
             found => return rows(found?),
         }
         let path = format!("/portfolio/{account}/positions");
         let (invalidate_path, empty_body) = (format!("{path}/invalidate"), json!({}));
         self.ready().await;
-        // They come from a cache; if that cannot be emptied, they are older.
+        // The pages are cached. If invalidation fails, they are merely stale.
         drop(
             self.client
                 .request(Method::POST, &invalidate_path, &empty_body)
@@ -270,7 +271,7 @@ impl Broker for Ibkr {
         Ok(report)
     }
 
-    /// It stays the same order there, with the same number.
+    /// IBKR modifies the order in place and keeps its id.
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
         let report = order
             .last_report
@@ -355,7 +356,8 @@ impl Broker for Ibkr {
         self.ready().await;
         let path = format!("/iserver/account/{}/summary", self.account().await?.0);
         let summary = self.client.get(&path).await?;
-        // "If the account is currently non-tradeable, a status message will be displayed" (Web API, OpenAPI 2.28).
+        // "If the account is currently non-tradeable, a status message will be displayed" (Web API,
+        // OpenAPI 2.28).
         let status = summary["status"]
             .as_str()
             .filter(|it| !it.trim().is_empty());
@@ -381,14 +383,14 @@ impl Broker for Ibkr {
         Ok(FillPage { fills, next: None })
     }
 
-    /// All that it lists: an empty response proves nothing.
+    /// Covers the whole seven-day list, because an empty response proves nothing.
     fn fill_delay_ms(&self) -> u64 {
         7 * 24 * 3_600_000
     }
 
     async fn charges(&self, _: u64) -> Result<Vec<Charge>, BrokerError> {
         let account = &self.account().await?.0;
-        // It has seven days, and no more.
+        // IBKR lists only the last seven days.
         fees::parse_charges(&self.trades().await?, account, now_ms())
     }
 
@@ -413,7 +415,7 @@ impl Broker for Ibkr {
             stream.send(Message::text(topic)).await?;
         }
         let account = &self.account().await?.0;
-        // What happened before is not told.
+        // Updates from before the subscription are not replayed.
         on_update(None);
         let mut last_keepalive = Instant::now();
         loop {
@@ -436,7 +438,7 @@ impl Broker for Ibkr {
                 }
                 Some("sor") => {
                     for order in payload["args"].as_array().into_iter().flatten() {
-                        // That is all that most of these have.
+                        // Most updates contain nothing but these ids.
                         let id = parse_id(&order["orderId"]).unwrap_or_default();
                         let client_id = order["order_ref"].as_str().unwrap_or_default();
                         on_update(Some(StreamUpdate {
@@ -456,7 +458,8 @@ impl Broker for Ibkr {
     }
 }
 
-/// What has failed before an order could leave. What is wrong with the order itself stays so.
+/// Maps an error that occurred before the order was sent to `Unsent`. Rejections and errors that
+/// need a person are kept.
 fn into_unsent(error: BrokerError) -> BrokerError {
     match error {
         BrokerError::Rejected(_) | BrokerError::ActionRequired { .. } => error,
@@ -464,7 +467,8 @@ fn into_unsent(error: BrokerError) -> BrokerError {
     }
 }
 
-/// The same of the request itself, where the broker has refused to look at it.
+/// Maps rate-limit and authentication errors to `Unsent`, since the broker did not process the
+/// request.
 fn unsent_if_rejected_early(error: BrokerError) -> BrokerError {
     match error {
         BrokerError::RateLimited(_) | BrokerError::Unauthorized(_) => {

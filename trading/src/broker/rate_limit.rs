@@ -1,4 +1,4 @@
-//! Rate limit for requests to a broker.
+//! Client-side rate limiter for broker requests.
 
 use std::{num::NonZeroU32, sync::Mutex, time::Duration};
 
@@ -7,23 +7,24 @@ use tokio::time::{Instant, sleep};
 
 use crate::locks::lock;
 
-/// One in so many requests may come at once, the others are spread evenly: so none of a broker's minutes has too many.
+/// One in this many requests may be sent as a burst. The rest are spread evenly, so that none of
+/// the broker's windows is exceeded.
 const BURST_DIVISOR: u32 = 20;
 
 pub(super) struct RequestLimiter {
     limiter: DefaultDirectRateLimiter,
-    /// Until when the broker takes nothing more.
+    /// End of the pause imposed by the broker, if any.
     paused_until: Mutex<Option<Instant>>,
 }
 
 impl RequestLimiter {
-    /// For so many requests within a time, whenever that begins.
+    /// Creates a limiter that allows `max_requests` in any sliding `window`.
     pub(super) fn new(max_requests: NonZeroU32, window: Duration) -> Self {
         let burst = NonZeroU32::new(max_requests.get() / BURST_DIVISOR).unwrap_or(NonZeroU32::MIN);
         let spread = (max_requests.get() - burst.get()).max(1);
         let quota = Quota::with_period(window / spread).expect("it is above 0");
         let limiter = RateLimiter::direct(quota.allow_burst(burst));
-        // What may come at once may have come a moment before the start.
+        // Start with the burst used up, since a previous process may have just used it.
         let _ = limiter.check_n(burst);
         Self {
             limiter,
@@ -31,27 +32,27 @@ impl RequestLimiter {
         }
     }
 
-    /// Ready once the broker takes a request.
+    /// Waits until a request may be sent.
     pub(super) async fn ready(&self) {
         loop {
             if let Some(remaining) = self.paused_for() {
                 sleep(remaining).await;
             }
             self.limiter.until_ready().await;
-            // Somebody else may have been refused meanwhile.
+            // Another request may have been rate-limited meanwhile.
             if self.paused_for().is_none() {
                 return;
             }
         }
     }
 
-    /// How long the broker will take nothing, if that is so.
+    /// Returns the remaining pause imposed by the broker, if any.
     pub(super) fn paused_for(&self) -> Option<Duration> {
         let remaining = (*lock(&self.paused_until))?.saturating_duration_since(Instant::now());
         (!remaining.is_zero()).then_some(remaining)
     }
 
-    /// The broker takes nothing more for so long.
+    /// Blocks requests for the given time, after a rate-limit response.
     pub(super) fn pause(&self, pause: Duration) {
         *lock(&self.paused_until) = Some(Instant::now() + pause);
     }

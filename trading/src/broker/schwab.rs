@@ -1,16 +1,17 @@
-//! Schwab's trader API. It knows no names for orders: what was sent is found again by what it looks like.
+//! Client for Schwab's Trader API. Schwab has no client order ids, so a sent order is found again
+//! by its terms.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `link` | requests, and the login that they need |
-//! | `tickets` | PURE: orders as the broker wants them |
-//! | `read` | PURE: what its answers mean |
-//! | `search` | PURE: which of the broker's orders is one that was sent |
-//! | `seen_orders` | what the broker had before an order left |
-//! | `groups` | PURE: orders that belong together, and what stands in their place once they are replaced |
-//! | `replacements` | replaces orders, and follows those that are |
-//! | `stream` | the stream that says that something has happened |
-//! | `fills`, `fees` | what was traded; what it charges |
+//! | `api_client` | HTTP requests and access tokens |
+//! | `tickets` | PURE: request bodies of orders |
+//! | `parse` | PURE: parses responses |
+//! | `search` | PURE: finds a sent order among the broker's orders |
+//! | `seen_orders` | tracks which orders existed before a send |
+//! | `groups` | PURE: order groups and their replacements |
+//! | `replacements` | replaces orders and follows replaced ones |
+//! | `stream` | account activity stream |
+//! | `fills`, `fees` | executions and their fees |
 
 use std::{collections::HashSet, num::NonZeroU32, sync::Arc, time::Duration};
 
@@ -62,21 +63,21 @@ mod transfers;
 pub(crate) use api_client::{fetch_account_numbers, request_tokens};
 pub(crate) use tickets::schwab_duration;
 
-/// Orders may be open for so long.
+/// Longest time for which an order can stay open.
 const MAX_ORDER_LIFETIME: Duration = Duration::from_secs(180 * 24 * 3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 pub(crate) struct Schwab {
     client: SchwabClient,
-    /// The account that is meant, as the settings say.
+    /// Account number from the settings, if any.
     pub(crate) selected_account: Option<String>,
-    /// What stands for the account in paths.
+    /// Hash that identifies the account in request paths.
     account_hash: OnceCell<String>,
     seen_orders: SeenOrders,
 }
 
 impl Schwab {
-    /// `url` is where its API begins, `rate` how many requests it takes in a minute.
+    /// Creates a client. `url` is the API's base URL, and `rate` the allowed requests per minute.
     pub(crate) fn new(
         client: HttpClient,
         url: &str,
@@ -93,13 +94,13 @@ impl Schwab {
         }
     }
 
-    /// The path of the account.
+    /// Returns the account's request path.
     async fn account_path(&self) -> Result<String, BrokerError> {
         let found = self.account_hash.get_or_try_init(async || {
             let all = self.client.account_numbers().await?;
             self.ready().await;
             let numbers: Vec<String> = all.iter().map(|(number, _)| number.clone()).collect();
-            // The one that it was before, or that its user has chosen.
+            // Fall back to the previously confirmed account, or the one that the user selected.
             let selected = self
                 .selected_account
                 .clone()
@@ -112,7 +113,7 @@ impl Schwab {
         Ok(format!("/trader/v1/accounts/{}", found.await?))
     }
 
-    /// An order by its number; none, if the broker says that there is none.
+    /// Fetches an order by broker id. Returns `None` if Schwab reports that it does not exist.
     async fn get_order(&self, number: &str) -> Result<Option<Value>, BrokerError> {
         let path = format!("{}/orders/{number}", self.account_path().await?);
         match self.client.get_json(&path).await {
@@ -126,7 +127,7 @@ impl Schwab {
         }
     }
 
-    /// Orders that were entered since, by the broker's clock.
+    /// Fetches the orders entered since `from`, by the broker's clock.
     async fn orders_since(&self, from: u64) -> Result<Vec<Value>, BrokerError> {
         let (from, to) = (
             format_query_time(from),
@@ -138,7 +139,7 @@ impl Schwab {
         Ok(found.as_array().cloned().unwrap_or_default())
     }
 
-    /// All orders that were entered within this time until now.
+    /// Fetches all orders entered within the last `max_age`.
     async fn recent_orders(&self, max_age: Duration) -> Result<Vec<Value>, BrokerError> {
         let max_age = u64::try_from(max_age.as_millis()).unwrap_or(u64::MAX);
         let found = self.orders_since(self.client.clock.now().saturating_sub(max_age));
@@ -148,7 +149,7 @@ impl Schwab {
         Ok(found)
     }
 
-    /// Looks for an order by what it looks like.
+    /// Searches for a sent order by its terms.
     async fn search_order(
         &self,
         order: &Order,
@@ -168,14 +169,15 @@ impl Schwab {
         it.map(parse_report).transpose()
     }
 
-    /// The order that the broker has just taken. Its answer may name another one, which was triggered at that moment, or
-    /// none, as when it is filled at once (both are reported of the API that Schwab took over).
+    /// Finds the order that Schwab has just accepted. The response may name another order that
+    /// triggered at that moment, or none if it filled immediately (both were reported for the API
+    /// that Schwab took over).
     async fn find_accepted_order(
         &self,
         order: &Order,
         response: &ClientResponse,
     ) -> Result<Option<OrderReport>, BrokerError> {
-        // What it had before is another one.
+        // An order that existed before the send cannot be this one.
         let before = |number: &String| {
             self.seen_orders
                 .baseline_for(&order.client_id())
@@ -193,16 +195,16 @@ impl Schwab {
         }
         match self.search_order(order, &HashSet::new()).await? {
             Some(report) => Ok(Some(report)),
-            // The broker has changed it on its way.
+            // The broker changed the order's terms on acceptance.
             None => similar.as_ref().map(parse_report).transpose(),
         }
     }
 }
 
-/// A time in ms since 1970, as queries have it.
+/// Formats a Unix time in ms for a query string.
 fn format_query_time(ms: u64) -> String {
     let text = timestamp::format_rfc3339(timestamp::from_ms(ms / 1_000 * 1_000));
-    // It wants milliseconds.
+    // Schwab requires milliseconds.
     text.replace('Z', ".000Z")
 }
 
@@ -213,7 +215,7 @@ impl Broker for Schwab {
     }
 
     fn allows_short_sales(&self) -> bool {
-        // That would be another instruction, which it is never given.
+        // Short sales need a separate instruction, which is never sent.
         false
     }
 
@@ -229,7 +231,7 @@ impl Broker for Schwab {
         let body = order_body(order).map_err(BrokerError::Rejected)?;
         let path = format!("{}/orders", self.account_path().await.map_err(into_unsent)?);
         if !self.seen_orders.has_full_listing() {
-            // Once: later lists are there already.
+            // Needed only once; later listings keep the set current.
             self.recent_orders(DAY).await.map_err(into_unsent)?;
         }
         self.seen_orders.record_send(&order.client_id());
@@ -237,7 +239,7 @@ impl Broker for Schwab {
             .client
             .request(Method::POST, &path, Some(&body))
             .await?;
-        // The broker has it now, so no failure may say that nothing was done.
+        // The broker has the order now, so every error must be `Indeterminate`.
         let not_visible_yet = || "the broker has taken it, and does not show it yet".to_owned();
         match self.find_accepted_order(order, &response).await {
             Ok(report) => report.ok_or_else(|| BrokerError::Indeterminate(not_visible_yet())),

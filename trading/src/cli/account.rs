@@ -1,4 +1,4 @@
-//! Commands that list, add, re-key, disconnect and remove the accounts of the running executor.
+//! The `account` commands, which manage the accounts of the running trader.
 
 use std::{
     io::{self, Read},
@@ -20,18 +20,18 @@ use super::{
 
 #[derive(Subcommand)]
 pub(super) enum AccountCommand {
-    /// List all accounts with their states
+    /// List all accounts and their status
     List(ConfigArg),
     /// Add an account; it is stored encrypted with token_key
     Add(Box<AddArgs>),
-    /// Replace the key of an account
+    /// Replace an account's broker key
     Rekey {
         #[command(flatten)]
         account: AccountArgs,
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Delete the user's key or login, and keep the account; open orders stay at the broker
+    /// Delete the account's key or login but keep the account; open orders stay at the broker
     Disconnect(AccountArgs),
     /// Remove an account; open orders stay at the broker
     Remove(AccountArgs),
@@ -39,7 +39,7 @@ pub(super) enum AccountCommand {
 
 #[derive(Args)]
 pub(super) struct AccountArgs {
-    /// The account
+    /// Account name
     name: String,
     #[command(flatten)]
     config: ConfigArg,
@@ -47,22 +47,22 @@ pub(super) struct AccountArgs {
 
 #[derive(Args)]
 pub(super) struct KeyArgs {
-    /// The key, or the client id of an OAuth application
+    /// API key, or the client id of an OAuth application
     #[arg(long, requires = "secret_file")]
     key: Option<String>,
-    /// A file with the secret, or - for standard input
+    /// File that contains the secret, or - for standard input
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Interactive Brokers: the name of the private key
+    /// Interactive Brokers: id of the private key
     #[arg(long, value_name = "NAME")]
     key_id: Option<String>,
-    /// Interactive Brokers: the user's name there
+    /// Interactive Brokers: username
     #[arg(long, value_name = "NAME")]
     login: Option<String>,
-    /// Interactive Brokers: the address that requests come from
+    /// Interactive Brokers: IP address that requests come from
     #[arg(long, value_name = "ADDRESS")]
     ip: Option<String>,
-    /// The broker's number for the account, if a login has several
+    /// Broker account number, if the login has several accounts
     #[arg(long)]
     number: Option<String>,
 }
@@ -71,27 +71,27 @@ pub(super) struct KeyArgs {
 pub(super) struct AddArgs {
     #[command(flatten)]
     account: AccountArgs,
-    /// The broker
+    /// Broker that holds the account
     #[arg(long, value_parser = ["alpaca", "schwab", "ibkr"])]
     broker: String,
-    /// The user who gets the events; by default the account's name
+    /// User who receives the account's events (default: the account name)
     #[arg(long)]
     user: Option<String>,
-    /// Whether it is real money
+    /// Paper trading or real money
     #[arg(long, value_parser = ["paper", "live"], default_value = "paper")]
     environment: String,
-    /// The base URL of the broker's API
+    /// Base URL of the broker's API
     #[arg(long)]
     url: Option<String>,
     #[command(flatten)]
     key: KeyArgs,
-    /// Alpaca: the user logs in, and key and secret are those of your application
+    /// Alpaca: log the user in with OAuth; key and secret are then your application's
     #[arg(long)]
     oauth: bool,
-    /// Where the broker sends the user after a login
+    /// OAuth redirect URL, to which the broker sends the user after login
     #[arg(long, value_name = "URL")]
     redirect: Option<String>,
-    /// Limits, such as '{"orderValue": 20000}'
+    /// Risk limits as JSON, such as '{"orderValue": 20000}'
     #[arg(long, value_name = "JSON", value_parser = |text: &str| text.parse::<Value>())]
     limits: Option<Value>,
 }

@@ -1,4 +1,5 @@
-//! Commands for orders, and how commands ask the executor that runs on this machine.
+//! The `order`, `login`, `why` and `reload` commands, and the client through which all commands
+//! call the running trader's API.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +23,7 @@ use crate::{
     settings::Settings,
 };
 
-/// From one look at a new order to the next.
+/// Interval at which `--wait` polls a new order.
 const ORDER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand)]
@@ -31,45 +32,46 @@ pub(super) enum OrderCommand {
     Buy(OrderArgs),
     /// Sell shares
     Sell(OrderArgs),
-    /// Put another order in the place of one: it is ended, and what is left of it is sent anew
+    /// Change an order's quantity or prices; if needed, it is canceled and the remainder is sent
+    /// again
     Replace {
-        /// The order's id
+        /// Order id
         order: String,
-        /// How many shares in all, with those that are filled already
+        /// New total quantity, including shares already filled
         #[arg(long, value_name = "SHARES")]
         quantity: Option<Decimal>,
-        /// The worst price
+        /// New limit price
         #[arg(long, value_name = "PRICE")]
         limit: Option<Decimal>,
-        /// The price that is waited for
+        /// New stop price
         #[arg(long, value_name = "PRICE")]
         stop: Option<Decimal>,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// Say which order at the broker one is, where the broker cannot tell
+    /// Match an order with a broker order manually, when the trader cannot tell which one it is
     Settle {
-        /// The order's id
+        /// Order id
         order: String,
-        /// The broker's id; without one, the broker does not have the order
+        /// The broker's id for the order; omit it if the broker does not have the order
         #[arg(long, value_name = "ID")]
         broker_id: Option<String>,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// Want an order to end
+    /// Cancel an order
     Cancel {
-        /// The order's id
+        /// Order id
         order: String,
         #[command(flatten)]
         config: ConfigArg,
     },
-    /// List orders, the newest first
+    /// List orders, newest first
     List {
-        /// The account
+        /// Account name
         #[arg(long, value_name = "NAME")]
         account: String,
-        /// Also those that have ended
+        /// Include finished orders
         #[arg(long)]
         all: bool,
         #[command(flatten)]
@@ -79,47 +81,47 @@ pub(super) enum OrderCommand {
 
 #[derive(Args)]
 pub(super) struct OrderArgs {
-    /// How many shares
+    /// Number of shares
     quantity: Decimal,
-    /// Of what, such as AAPL
+    /// Stock symbol, such as AAPL
     symbol: String,
-    /// The account
+    /// Account name
     #[arg(long, value_name = "NAME")]
     account: String,
-    /// The worst price; without one, any
+    /// Limit price (default: a market order)
     #[arg(long, value_name = "PRICE")]
     limit: Option<Decimal>,
-    /// Wait until this price is reached
+    /// Stop price that triggers the order
     #[arg(long, value_name = "PRICE")]
     stop: Option<Decimal>,
-    /// Close the position again at this profit; with --stop-loss
+    /// Attach a take-profit exit at this price; requires --stop-loss
     #[arg(long, value_name = "PRICE", requires = "stop_loss")]
     take_profit: Option<Decimal>,
-    /// Close the position again before the loss grows; with --take-profit
+    /// Attach a stop-loss exit at this price; requires --take-profit
     #[arg(long, value_name = "PRICE", requires = "take_profit")]
     stop_loss: Option<Decimal>,
-    /// Sell, or buy back, once the price has gone so far from its best
+    /// Trailing stop that triggers when the price moves this many dollars from its best
     #[arg(long, value_name = "DOLLARS", conflicts_with_all = ["limit", "stop", "trail_percent"])]
     trail: Option<Decimal>,
-    /// The same, in hundredths of the price
+    /// Trailing stop that triggers when the price moves this percentage from its best
     #[arg(long, value_name = "PERCENT", conflicts_with_all = ["limit", "stop"])]
     trail_percent: Option<Decimal>,
-    /// Stop the loss of what is held at this price; the order itself takes the profit, and one ends the other
+    /// Pair this limit order with a stop at this price, one cancels the other (OCO)
     #[arg(long, value_name = "PRICE", requires = "limit")]
     or_stop: Option<Decimal>,
-    /// Let it open a position on the other side, such as a short one
+    /// Allow the order to open a position on the other side, such as a short sale
     #[arg(long)]
     may_open: bool,
-    /// How long it holds: day, gtc, ioc or fok
+    /// Time in force: day, gtc, ioc or fok
     #[arg(long, value_name = "HOW", default_value = "day")]
     time: String,
-    /// Seconds in which it may be sent; then it has failed
+    /// Fail the order if it cannot be sent within this many seconds
     #[arg(long, value_name = "SECONDS")]
     valid_for: Option<u64>,
-    /// A name of your own; the same name twice is the same order
+    /// Your own order id; repeating the command with the same id does not place a second order
     #[arg(long)]
     id: Option<String>,
-    /// Wait so long for the order to be filled, and fail if it is not; it stays as it is then
+    /// Wait this long for the order to fill, and fail otherwise; the order is not canceled
     #[arg(long, value_name = "SECONDS")]
     wait: Option<u64>,
     #[command(flatten)]
@@ -181,7 +183,7 @@ pub(super) async fn order(order: OrderCommand) -> Result<(), CliError> {
     }
 }
 
-/// Asks for something to be done with an order, and tells how it is then.
+/// Sends a request that changes an order, and prints the resulting order.
 async fn send_order_command(
     ConfigArg { config }: &ConfigArg,
     method: Method,
@@ -239,7 +241,8 @@ async fn place_order(side: &str, args: OrderArgs) -> Result<(), CliError> {
     }
 }
 
-/// Has the user log in, and takes in with what the browser comes back.
+/// Prints the broker's login URL, and completes the login with the redirect URL that the user
+/// pastes.
 pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> {
     let path = format!("accounts/{}/login", encode_path_segment(account));
     let started = api_request(config, Method::POST, &path, None).await?;
@@ -276,7 +279,7 @@ pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> 
     Ok(())
 }
 
-/// Tells an order's story.
+/// Prints an order's event history.
 pub(super) async fn print_history(config: &Path, order: &str) -> Result<(), CliError> {
     let response = api_request(
         config,
@@ -298,7 +301,7 @@ pub(super) async fn print_history(config: &Path, order: &str) -> Result<(), CliE
     Ok(())
 }
 
-/// Has the running executor read its settings anew.
+/// Makes the running trader reload its settings.
 pub(super) async fn reload(config: &Path) -> Result<(), CliError> {
     let response = api_request(config, Method::POST, "reload", None).await?;
     let list = |name: &str| {
@@ -317,7 +320,7 @@ pub(super) async fn reload(config: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// A value, as people read it.
+/// Formats a JSON value for display.
 pub(super) fn display_value(value: &Value) -> String {
     match value {
         Value::String(display_text) => display_text.clone(),
@@ -326,7 +329,7 @@ pub(super) fn display_value(value: &Value) -> String {
     }
 }
 
-/// An order in a line.
+/// Formats an order as one line.
 pub(super) fn format_order(order: &Value) -> String {
     let text = |name: &str| display_value(&order[name]);
     let mut order_line = format!(
@@ -363,7 +366,7 @@ pub(super) fn format_order(order: &Value) -> String {
     order_line
 }
 
-/// An id, as a path has it.
+/// Percent-encodes a URL path segment.
 pub(super) fn encode_path_segment(id: &str) -> String {
     utf8_percent_encode(id, NON_ALPHANUMERIC).to_string()
 }
@@ -386,7 +389,7 @@ pub(super) async fn api_request(
     }
 }
 
-/// Copies the body of a response to `out` as it arrives.
+/// Streams a response body to `out`.
 pub(super) async fn download(
     config: &Path,
     path: &str,
@@ -406,7 +409,7 @@ pub(super) async fn download(
     let mut chunks = response.into_body().into_data_stream();
     while let Some(chunk) = chunks.next().await {
         match out.write_all(&chunk.map_err(incomplete)?) {
-            // A reader such as `head` has had enough.
+            // The reader, such as `head`, closed the pipe.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
             written => written.map_err(|error| format!("failed to write: {error}"))?,
         }

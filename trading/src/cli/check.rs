@@ -1,4 +1,4 @@
-//! The command that checks whether orders could be carried out.
+//! The `check` command, which verifies that orders can be executed.
 
 use std::path::Path;
 
@@ -15,10 +15,10 @@ use crate::{
     settings::{Account, Environment, Gateway, Settings, SettingsError},
 };
 
-/// Accounts that are checked at a time.
+/// Maximum number of accounts checked concurrently.
 const CONCURRENT_CHECKS: usize = 32;
 
-/// Asks all that have a part in it.
+/// Checks the settings, each account's broker, and the gateway.
 pub(super) async fn check(config: &Path) -> Result<(), CliError> {
     let settings = Settings::load(config)?;
     outln!("settings: good");
@@ -37,7 +37,7 @@ pub(super) async fn check(config: &Path) -> Result<(), CliError> {
             let (dir, key) = (&*settings.data_dir, settings.token_key.as_ref());
             let (broker, oauth_account) = build_broker(&client, name, account, dir, key);
             async move {
-                // A second program would renew the user's login, and end it for the first.
+                // Prefer the running trader: refreshing the token here would invalidate its token.
                 let running = match oauth_account {
                     Some(_) => status_from_trader(config, name).await,
                     None => None,
@@ -50,7 +50,7 @@ pub(super) async fn check(config: &Path) -> Result<(), CliError> {
         });
     let mut results = stream::iter(checks).buffered(CONCURRENT_CHECKS);
     while let Some((name, found)) = results.next().await {
-        // One subscriber's bad key must not stop a deployment.
+        // A bad key in an account added through the API must not block a deployment.
         is_ok &= found.is_ok() || stored.contains_key(name);
         outln!(
             "account {name}: {}",
@@ -81,9 +81,9 @@ pub(super) async fn check(config: &Path) -> Result<(), CliError> {
     }
 }
 
-/// What the executor that runs has of an account; none, if there is no such executor.
+/// Returns an account's status from the running trader, or `None` if none is running.
 async fn status_from_trader(config: &Path, name: &str) -> Option<Value> {
-    // So the broker is asked; if it does not answer, the list says why.
+    // This route queries the broker. If that fails, the account list has the reason.
     let fresh = api_request(config, Method::GET, &format!("accounts/{name}"), None).await;
     if let Ok(status) = fresh {
         return Some(status);
@@ -95,7 +95,7 @@ async fn status_from_trader(config: &Path, name: &str) -> Option<Value> {
     all.find(|account| account["name"] == name).cloned()
 }
 
-/// What the broker says of an account.
+/// Checks an account by querying its broker directly.
 async fn check_with_broker(broker: &dyn Broker, account: &Account) -> Result<String, String> {
     let funds = broker
         .account_snapshot()
@@ -113,7 +113,7 @@ async fn check_with_broker(broker: &dyn Broker, account: &Account) -> Result<Str
             "{number} is {other}, and its environment is {configured:?}"
         ));
     }
-    // Not all say it.
+    // Not all brokers report restrictions.
     let restriction = broker.restriction().await.ok().flatten();
     match restriction {
         Some(reason) => Err(restriction_message(&funds.account_number, &reason)),
@@ -128,7 +128,7 @@ fn restriction_message(number: &str, reason: &str) -> String {
     format!("{number} is restricted, says the broker: {reason}")
 }
 
-/// What the executor says of it, which runs.
+/// Checks an account's status as reported by the running trader.
 fn check_trader_status(account: &Value) -> Result<String, String> {
     let text = |name: &str| account[name].as_str();
     let number = text("number").unwrap_or_default();
@@ -146,7 +146,7 @@ fn check_trader_status(account: &Value) -> Result<String, String> {
     }
 }
 
-/// Asks the gateway for something that needs the key.
+/// Makes an authenticated request to the gateway to check its URL and key.
 async fn check_gateway(client: &HttpClient, gateway: &Gateway) -> Result<(), String> {
     let url = format!("{}/api/v1/rooms", gateway.url);
     let bearer = format!("Bearer {}", gateway.api_key.expose());
@@ -154,10 +154,10 @@ async fn check_gateway(client: &HttpClient, gateway: &Gateway) -> Result<(), Str
     let response = client.send(Method::GET, &url, &login, None).await;
     let response = response.map_err(|error| error.to_string())?;
     match response.status.as_u16() {
-        // A key that may only emit is enough.
+        // 403 is fine: a key with only the `emit` scope is sufficient.
         200..=299 | 403 => Ok(()),
         _ => {
-            // The rest of its address may be a secret.
+            // Show only the host, since the rest of the URL may be secret.
             let uri: Option<Uri> = gateway.url.parse().ok();
             let host = uri.as_ref().and_then(Uri::host).unwrap_or("it");
             Err(format!("{host} answers {}", response.status))

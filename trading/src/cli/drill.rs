@@ -1,5 +1,5 @@
-//! The command `drill`: it kills the executor in the middle of an order, and shows that nothing
-//! doubled.
+//! The `drill` command, which kills a trader in the middle of an order and verifies that nothing is
+//! duplicated.
 
 use std::{
     fs,
@@ -19,10 +19,9 @@ use super::{CliError, api_client::api_request};
 use crate::{broker::AccountSnapshot, client::HttpClient, serve::build_broker, settings::Settings};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often it dies.
 const KILLS_PER_ORDER: u32 = 5;
 
-/// An executor with a folder of its own, on the accounts of the settings.
+/// A child trader that uses the configured accounts and a temporary data directory.
 struct TraderProcess {
     settings: std::path::PathBuf,
     child: Child,
@@ -49,7 +48,7 @@ impl TraderProcess {
         Ok(())
     }
 
-    /// Asks until it answers: it may just have died.
+    /// Calls the child's API, retrying while it restarts.
     async fn request_with_retry(
         &self,
         method: Method,
@@ -112,12 +111,13 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
         }
     };
     let result = run_round_trip(config, &dir, account, symbol, &verify_position).await;
-    // What is left there is of no use.
+    // Best-effort cleanup.
     let _ = fs::remove_dir_all(&dir);
     result
 }
 
-/// Buys a share and sells it again; `holds` looks at the broker whether so many more are held.
+/// Buys one share and sells it again. `verify_position` checks at the broker how many additional
+/// shares are held.
 async fn run_round_trip(
     config: &Path,
     dir: &Path,

@@ -1,4 +1,4 @@
-//! The commands `halt`, `resume` and `flatten`.
+//! The `halt`, `resume` and `flatten` commands.
 
 use std::{
     path::Path,
@@ -14,28 +14,27 @@ use super::{
     api_client::{api_request, encode_path_segment, format_order},
 };
 
-/// From one look at what is left to the next.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 pub(super) struct FlattenArgs {
-    /// The account
+    /// Account name
     #[arg(long, value_name = "NAME")]
     account: String,
-    /// Cancel the orders, and keep the positions
+    /// Cancel the orders but keep the positions
     #[arg(long, conflicts_with = "stop")]
     cancel_only: bool,
-    /// Call it off: what was sent stays, and the other positions get their stops back
+    /// Abort flattening: orders already sent stay, and the remaining positions get their stops back
     #[arg(long)]
     stop: bool,
-    /// Wait so long for the end of it, and fail if something is left; it goes on all the same
+    /// Wait this long for completion, and fail if anything is left; flattening continues regardless
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     wait: u64,
     #[command(flatten)]
     config: ConfigArg,
 }
 
-/// Leaves an account, and tells how that goes.
+/// Flattens an account and prints the progress.
 pub(super) async fn flatten(options: FlattenArgs) -> Result<(), CliError> {
     let config = &options.config.config;
     let path = format!("accounts/{}/flatten", encode_path_segment(&options.account));
@@ -90,7 +89,7 @@ fn format_status(status: &Value) -> String {
     }
 }
 
-/// Sends nothing new from now on.
+/// Halts the sending of new orders.
 pub(super) async fn halt(
     config: &Path,
     account: Option<String>,
@@ -112,7 +111,7 @@ pub(super) async fn halt(
     Ok(())
 }
 
-/// Sends new orders again.
+/// Lifts a halt.
 pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(), CliError> {
     let response = api_request(
         config,
@@ -129,7 +128,7 @@ pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(),
     Ok(())
 }
 
-/// The request body and the command-line option that select an account, or all.
+/// Returns the request body and command-line option that select one account or all.
 fn account_selector(account: Option<String>) -> (Value, String) {
     match account {
         Some(name) => (json!({ "account": name }), format!(" --account {name}")),

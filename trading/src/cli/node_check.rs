@@ -1,4 +1,4 @@
-//! Check of the node's variables in an environment, by `tidings doctor`.
+//! Checks the gateway's environment variables by running `tidings doctor`.
 
 use std::{collections::BTreeMap, env, path::PathBuf, process::Stdio};
 
@@ -6,21 +6,21 @@ use serde_json::Value;
 use tokio::process::Command;
 
 const NODE_PROGRAM: &str = "tidings";
-/// The variables, what they are for, and what the program calls that.
+/// Each variable's name, its label in the report, and the subject of its `doctor` finding.
 const CHECKED_VARIABLES: [(&str, &str, &str); 2] = [
     ("DATABASE_URL", "database", "mongodb"),
     ("SESSION_SECRET", "sessions", "settings"),
 ];
 
-/// What was found out about a variable.
+/// Result of checking one variable.
 pub(super) struct VariableCheck {
     pub(super) subject: &'static str,
-    /// None, if nobody could look.
+    /// `None` if the check could not be run.
     pub(super) passed: Option<bool>,
     pub(super) detail: String,
 }
 
-/// Looks at each of the variables.
+/// Checks each of the variables.
 pub(super) async fn check_variables(variables: &BTreeMap<String, String>) -> Vec<VariableCheck> {
     let given: Vec<(&str, &String)> = CHECKED_VARIABLES
         .iter()
@@ -45,7 +45,7 @@ pub(super) async fn check_variables(variables: &BTreeMap<String, String>) -> Vec
     found.collect()
 }
 
-/// Has the program look at a node that does not exist yet, with these variables.
+/// Runs `tidings doctor` with these variables and a nonexistent data directory.
 async fn run_doctor(given: &[(&str, &String)]) -> Result<Value, String> {
     let missing = || format!("`{NODE_PROGRAM}` is not installed here");
     let sibling = env::current_exe().map(|path| path.with_file_name(NODE_PROGRAM));
@@ -66,7 +66,8 @@ async fn run_doctor(given: &[(&str, &String)]) -> Result<Value, String> {
         .map_err(|_| format!("`{NODE_PROGRAM} doctor` says nothing"))
 }
 
-/// What it says about something; nothing is wrong with settings that it does not mention.
+/// Extracts the finding for `about`. A subject without a finding passes, unless the settings are
+/// invalid.
 fn parse_finding(report: &Value, about: &str) -> (Option<bool>, String) {
     let all = report["findings"].as_array().into_iter().flatten();
     let finding_for = |about: &str| all.clone().find(|it| it["about"] == about);

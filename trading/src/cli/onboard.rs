@@ -1,4 +1,4 @@
-//! The command that says how far a user has come on the way to a first trade.
+//! The `onboard` command, which shows a user's progress towards a first trade.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{CliError, api_client::api_request};
 
-/// Prints a tick for each step that was seen to be done, and what comes next for the others.
+/// Prints a checklist of setup steps, with a hint for each incomplete one.
 pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), CliError> {
     let accounts = api_request(config, Method::GET, "accounts", None).await?;
     let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();

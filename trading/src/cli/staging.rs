@@ -1,4 +1,4 @@
-//! Brokers from the variables of an environment.
+//! Builds broker clients from an environment file, for `validate` and `stress`.
 
 use std::{collections::BTreeMap, num::NonZeroU32, path::Path, sync::Arc};
 
@@ -14,10 +14,10 @@ use crate::{
     logins::BrokerLogin,
 };
 
-/// A broker that can be asked, or why it cannot.
+/// A broker client, or the reason why it is not configured.
 pub(super) type BrokerResult = Result<Box<dyn Broker>, String>;
 
-/// Reads `NAME=value` lines, as shells and other tools write them.
+/// Reads a file of `NAME=value` lines in shell or dotenv syntax.
 pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, CliError> {
     let text = tidings_base::text_file::read(path);
     let text = text.map_err(|error| CliError(EX_USAGE, format!("{}: {error}", path.display())))?;
@@ -30,10 +30,10 @@ pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, Cli
     })
 }
 
-/// The variables; an error is the number of a line that has none.
+/// Parses the variables. The error is the number of the first invalid line.
 fn parse_env(text: &str) -> Result<BTreeMap<String, String>, usize> {
     let mut variables = BTreeMap::new();
-    // Some editors begin a file with a mark.
+    // Some editors add a byte-order mark.
     let text = text.trim_start_matches('\u{feff}');
     for (at, line) in text.lines().enumerate() {
         let line = line.trim();
@@ -51,16 +51,16 @@ fn parse_env(text: &str) -> Result<BTreeMap<String, String>, usize> {
             let value = value.strip_prefix(quote)?;
             Some(value.split_once(quote)?.0)
         });
-        // A comment may stand behind a value, but a # may be a part of it.
+        // A `#` starts a comment only after a space.
         let bare = || value.split(" #").next().unwrap_or_default().trim_end();
-        // Keys in PEM have lines.
+        // PEM keys span several lines.
         let value = quoted.unwrap_or_else(bare).replace("\\n", "\n");
         variables.insert(name.to_owned(), value);
     }
     Ok(variables)
 }
 
-/// The brokers of the plan, in its order; without their limits, only an exchange with play money may be asked.
+/// Builds a client for each broker. Disable `is_limited` only for the simulated exchange.
 pub(super) fn brokers_from_env(
     variables: &BTreeMap<String, String>,
     is_limited: bool,
@@ -94,7 +94,7 @@ pub(super) fn brokers_from_env(
         (None, None) => missing(&["IBKR_CLIENT_ID", "IBKR_CLIENT_SECRET"]),
         (credentials, url) => {
             let part = |name| text(name).unwrap_or_default();
-            // A gateway, where a person has logged in, needs neither.
+            // The Client Portal gateway needs no client credentials.
             let credentials = credentials.filter(|_| text("IBKR_CREDENTIAL").is_some());
             let credentials = credentials.map(|credentials| IbkrCredentials {
                 client_id: credentials.key,
@@ -103,7 +103,7 @@ pub(super) fn brokers_from_env(
                 user: part("IBKR_CREDENTIAL"),
                 ip: part("IBKR_IP"),
             });
-            // A gateway takes fewer than the broker itself.
+            // The Client Portal gateway has a lower rate limit than the direct API.
             let max_rate = if credentials.is_some() { 3_000 } else { 600 };
             let url = url.unwrap_or_else(|| "https://api.ibkr.com/v1/api".into());
             let mut ibkr = Ibkr::new(client.clone(), &url, credentials, rate(max_rate));

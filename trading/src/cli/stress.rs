@@ -1,4 +1,4 @@
-//! The command that sends requests at the pace that a broker allows, and says what came of them.
+//! The `stress` command, which sends requests at a broker's rate limit and reports the results.
 
 use std::{
     io::{IsTerminal, Write},
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::{CliError, staging, validate::environment_name};
 use crate::broker::{Broker, BrokerError};
 
-/// What must succeed, in a hundred, and how soon 95 of a hundred are answered.
+/// Minimum share of requests that must succeed.
 const MIN_SUCCESS_PERCENT: usize = 95;
 const MAX_P95_LATENCY: Duration = Duration::from_secs(3);
 
@@ -28,7 +28,7 @@ enum StressTarget {
 }
 
 impl StressTarget {
-    /// Requests, and the time over which they are spread.
+    /// Returns the number of requests and the time over which they are spread.
     fn load(self) -> (u32, Duration) {
         match self {
             Self::Ibkr => (500, Duration::from_secs(10)),
@@ -48,17 +48,17 @@ impl StressTarget {
 
 #[derive(Args)]
 pub(super) struct StressArgs {
-    /// The broker, and with it the load
+    /// Broker to test, which determines the load
     broker: StressTarget,
-    /// The variables of the environment; `docs/brokers.md` names them
+    /// Environment file with the broker credentials (see docs/brokers.md)
     #[arg(long, value_name = "FILE", default_value = ".env.staging")]
     env_file: PathBuf,
-    /// Only so many seconds of it
+    /// Stop after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
 }
 
-/// What came of all requests.
+/// Latency or error of each request.
 struct StressReport {
     results: Vec<Result<Duration, BrokerError>>,
 }
@@ -68,7 +68,7 @@ impl StressReport {
         self.results.iter().filter(|result| result.is_ok()).count()
     }
 
-    /// How soon so many of a hundred were answered.
+    /// Returns a percentile of the latency of successful requests.
     fn latency_percentile(&self, percent: usize) -> Duration {
         let mut times: Vec<Duration> = self.results.iter().flatten().copied().collect();
         times.sort();
@@ -117,7 +117,7 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
     let report = run_load(&broker, count, seconds, true).await;
     outln!("with our limit: {}", report.summary());
     if env_name == "exchange" {
-        // Elsewhere, somebody would be shut out.
+        // A real broker would block the account for exceeding its limit.
         let unlimited: Arc<dyn Broker> = find(false)?.into();
         let report = run_load(&unlimited, count * 2, seconds, false).await;
         outln!("twice as many without it: {}", report.summary());
@@ -133,7 +133,7 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
     }
 }
 
-/// Asks evenly, whether earlier requests are answered or not.
+/// Sends requests at an even pace, without waiting for earlier responses.
 async fn run_load(
     broker: &Arc<dyn Broker>,
     count: u32,
@@ -151,10 +151,10 @@ async fn run_load(
             }
             tokio::select! {
                 () = broker.ready() => {}
-                // It would be minutes.
+                // Fail instead of waiting, since a block can last minutes.
                 left = wait_for_rate_limit(&*broker) => return Err(BrokerError::RateLimited(left)),
             }
-            // How long the broker takes; the limit is ours.
+            // Measure only the broker's latency, not the wait for our rate limiter.
             let sent_at = Instant::now();
             broker.ping().await.map(|()| sent_at.elapsed())
         });
@@ -167,7 +167,7 @@ async fn run_load(
     StressReport { results }
 }
 
-/// Ready once the broker takes nothing more; for how long.
+/// Waits until the broker rate-limits the client, and returns the length of the block.
 async fn wait_for_rate_limit(broker: &dyn Broker) -> Duration {
     loop {
         if let Some(left) = broker.rate_limited_for() {
@@ -184,7 +184,7 @@ fn draw_progress(done: u32, all: u32) {
     }
     let full = (done * WIDTH / all) as usize;
     let bar = format!("{}{}", "█".repeat(full), "·".repeat(WIDTH as usize - full));
-    // Whoever does not see it misses nothing.
+    // The progress bar is cosmetic, so errors are ignored.
     let _ = write!(std::io::stdout(), "\r{bar} {done}/{all}");
     let _ = std::io::stdout().flush();
 }

@@ -1,4 +1,4 @@
-//! The command that lists trades, also as a table for the tax office.
+//! The `trades` command, which lists trades or exports them as CSV.
 
 use clap::Args;
 use serde_json::Value;
@@ -10,13 +10,13 @@ use super::{
 
 #[derive(Args)]
 pub(super) struct TradesArgs {
-    /// The account
+    /// Account name
     #[arg(long, value_name = "NAME")]
     account: String,
-    /// Those of one year, by the clocks of New York; without it, all
+    /// Only trades of this year, in New York time (default: all years)
     #[arg(long, value_name = "YEAR")]
     year: Option<i32>,
-    /// Print a table that other programs open
+    /// Print CSV, for spreadsheets and tax reporting
     #[arg(long)]
     csv: bool,
     #[command(flatten)]

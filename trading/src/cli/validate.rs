@@ -1,5 +1,5 @@
-//! The command that places orders of all kinds at all brokers, with a report that says where each
-//! of them ran.
+//! The `validate` command, which places an order of each type at each broker and reports the
+//! environment in which each ran.
 
 use std::{collections::BTreeMap, fmt::Write, fs, path::PathBuf, time::Instant};
 
@@ -17,21 +17,21 @@ use trial_order::TrialOrder;
 
 #[derive(Args)]
 pub(super) struct ValidateArgs {
-    /// The variables of the environment; `docs/brokers.md` names them
+    /// Environment file with the broker credentials (see docs/brokers.md)
     #[arg(long, value_name = "FILE", default_value = ".env.staging")]
     env_file: PathBuf,
-    /// What is bought and sold
+    /// Stock to buy and sell
     #[arg(long, default_value = "AAPL")]
     symbol: String,
-    /// Also trade where it is about real money
+    /// Also trade on live accounts, with real money
     #[arg(long)]
     live: bool,
-    /// Where the report goes: NAME.md and NAME.json
+    /// Base name of the report files, NAME.md and NAME.json
     #[arg(long, value_name = "NAME", default_value = "validation")]
     report: PathBuf,
 }
 
-/// What came of something.
+/// Result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Outcome {
@@ -40,19 +40,19 @@ enum Outcome {
     Skipped,
 }
 
-/// A line of the report.
+/// One row of the validation report.
 #[derive(Debug, Serialize)]
 struct ReportRow {
     broker: &'static str,
     what: &'static str,
-    /// `exchange`, `paper` or `live`, or `node` for what is no order; none, if nothing ran.
+    /// `exchange`, `paper` or `live`; `node` for a gateway check; `None` if nothing ran.
     environment: Option<&'static str>,
     outcome: Outcome,
     detail: String,
     ms: u128,
 }
 
-/// Which kinds of orders are tried at a broker. A pair closes what is held, with a profit or by a stop.
+/// Returns the order types to try at a broker. `pair` is an OCO order.
 fn order_types_for(broker: &str) -> &'static [&'static str] {
     match broker {
         "schwab" => &["market", "limit", "pair"],
@@ -62,7 +62,7 @@ fn order_types_for(broker: &str) -> &'static [&'static str] {
 
 pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
     let variables = staging::read_env_file(&options.env_file)?;
-    // Later it would be too late.
+    // Check the report directory before placing any order.
     let dir = options.report.parent();
     let dir = dir.filter(|dir| !dir.as_os_str().is_empty());
     if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
@@ -160,7 +160,7 @@ fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
         let outcome = format!("{:?}", row.outcome).to_lowercase();
         let env_name = row.environment.unwrap_or("–");
         let detail = row.detail.replace('|', "\\|");
-        // A text takes all that is written to it.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(
             text,
             "| {} | {} | {env_name} | {outcome} | {} | {detail} |",
@@ -173,14 +173,14 @@ fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
     text
 }
 
-/// What is said of variables that nothing needs.
+/// Returns notes about variables that are set but unused.
 fn unused_variable_notes(variables: &BTreeMap<String, String>) -> Vec<String> {
     let redis = variables.contains_key("REDIS_URL");
     let redis = redis.then(|| "REDIS_URL is set, and nothing needs it.".to_owned());
     redis.into_iter().collect()
 }
 
-/// All kinds of orders at one broker. What is bought is sold again.
+/// Tries all order types at one broker. Anything bought is sold again.
 async fn validate_broker(
     options: &ValidateArgs,
     name: &'static str,

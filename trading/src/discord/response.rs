@@ -1,4 +1,4 @@
-//! PURE: reading Discord's answers.
+//! PURE: classifies Discord's webhook responses.
 
 use std::time::Duration;
 
@@ -10,26 +10,26 @@ use hyper::{
 use super::RETRY_DELAY;
 use crate::client::ClientResponse;
 
-/// No pause that it asks for is longer, in s.
+/// Longest delay requested by Discord that is honored.
 const MAX_RETRY_AFTER_SECS: f64 = 24.0 * 3_600.0;
 const REMAINING: HeaderName = HeaderName::from_static("x-ratelimit-remaining");
 const RESET_AFTER: HeaderName = HeaderName::from_static("x-ratelimit-reset-after");
 
-/// What became of a notice.
+/// Result of posting a message.
 #[derive(Debug, PartialEq)]
 pub(super) enum PostOutcome {
-    /// It takes the next one after this time.
+    /// The message was posted. The next may follow after this delay.
     Delivered(Duration),
-    /// Nothing will come of this notice, but of others.
+    /// This message was rejected, but others may succeed.
     Rejected(String),
-    /// There is no such webhook any more. "You should not attempt to use it again - repeated attempts to do so will result
-    /// in a temporary restriction" (Discord's page on rate limits).
+    /// The webhook no longer exists. "You should not attempt to use it again - repeated attempts to
+    /// do so will result in a temporary restriction" (Discord's page on rate limits).
     WebhookDeleted,
-    /// It is to be tried again after this time.
+    /// The post failed temporarily; retry after this delay.
     RetryAfter(String, Duration),
 }
 
-/// What is said of a webhook that was deleted.
+/// Returns the error message for a deleted webhook.
 pub(super) fn deleted_message() -> String {
     "the webhook of discord_url was deleted: it is not used again until you set another one".into()
 }
@@ -43,7 +43,7 @@ pub(super) fn classify_response(response: &ClientResponse) -> PostOutcome {
             PostOutcome::Delivered(clamped_duration(delay.unwrap_or_default()))
         }
         StatusCode::TOO_MANY_REQUESTS => {
-            // The header has whole seconds, and what stands before Discord sends no body.
+            // The header has only whole seconds, and Discord's front proxy sends no JSON body.
             let both = [
                 response.json()["retry_after"].as_f64(),
                 seconds(RETRY_AFTER),
@@ -52,7 +52,7 @@ pub(super) fn classify_response(response: &ClientResponse) -> PostOutcome {
             let delay = delay.map_or(RETRY_DELAY, clamped_duration);
             PostOutcome::RetryAfter("Discord takes no more for now".into(), delay)
         }
-        // Its token is wrong, or it was deleted.
+        // The webhook's token is invalid, or the webhook was deleted.
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => {
             PostOutcome::WebhookDeleted
         }

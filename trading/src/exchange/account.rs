@@ -1,4 +1,4 @@
-//! PURE: one account of the exchange: its money, positions and orders.
+//! PURE: a simulated brokerage account, with its cash, positions and orders.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ mod buying_power;
 mod matching;
 mod oco;
 
-/// What an order is to be like.
+/// A request for a new order.
 #[derive(Clone, Debug)]
 pub(super) struct OrderRequest {
     pub(super) client_id: Option<String>,
@@ -25,14 +25,14 @@ pub(super) struct OrderRequest {
     pub(super) kind: OrderType,
     pub(super) time_in_force: TimeInForce,
     pub(super) quantity: Decimal,
-    /// The orders that close the position again: with a profit, and before the loss grows.
+    /// Take-profit and stop-loss legs, for a bracket order.
     pub(super) exits: Option<(OrderType, OrderType)>,
-    /// A stop for shares that are held already, and its caller's name for it, while the order itself takes their profit.
-    /// It opens nothing, and has no exits.
+    /// For an OCO order on an existing position: the stop leg and its client order id. The order
+    /// itself is then the take-profit leg, and has no `exits`.
     pub(super) oco_stop: Option<(OrderType, Option<String>)>,
 }
 
-/// What is to be changed of an order.
+/// Fields to change when replacing an order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplaceRequest {
     pub(super) client_id: Option<String>,
@@ -42,16 +42,16 @@ pub(super) struct ReplaceRequest {
     pub(super) time_in_force: Option<TimeInForce>,
 }
 
-/// Why an order is not taken, canceled or changed.
+/// Reason why an order cannot be placed, canceled or replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum OrderError {
-    /// There is an order with this name.
+    /// An order with this client order id already exists.
     DuplicateClientId,
     InsufficientFunds {
         available: Decimal,
         required: Decimal,
     },
-    /// Too few are held, or the others are promised to other orders.
+    /// The position is too small, or its shares are reserved for other orders.
     InsufficientShares {
         symbol: String,
         held: Decimal,
@@ -59,13 +59,13 @@ pub(super) enum OrderError {
         requested: Decimal,
     },
     NotFound(String),
-    /// Nothing more can become of it.
+    /// The order is in a final state.
     AlreadyFinal(Box<Order>),
-    /// More than that is filled already.
+    /// The new quantity does not exceed the filled quantity.
     QuantityAlreadyFilled,
 }
 
-/// What has happened to an order.
+/// A change in an order's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OrderEvent {
     New,
@@ -76,24 +76,24 @@ pub(super) enum OrderEvent {
     Rejected,
 }
 
-/// Something that happened, with the order as it is then.
+/// An order event, with a snapshot of the order after it.
 #[derive(Clone, Debug)]
 pub(super) struct OrderUpdate {
     pub(super) id: Uuid,
     pub(super) event: OrderEvent,
     pub(super) order: Order,
-    /// What the account holds of the symbol.
+    /// Size of the account's position in the symbol after the event.
     pub(super) position_quantity: Decimal,
 }
 
-/// What is held of a symbol; negative, if it was sold short.
+/// A position in one symbol. The quantity is negative for a short position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) quantity: Decimal,
     pub(super) cost: Decimal,
 }
 
-/// Shares that changed hands at once.
+/// A single fill.
 #[derive(Clone, Debug)]
 pub(super) struct Trade {
     pub(super) id: Uuid,
@@ -101,31 +101,30 @@ pub(super) struct Trade {
     pub(super) executed_at: SystemTime,
     pub(super) quantity: Decimal,
     pub(super) price: Decimal,
-    /// What the order had filled then.
+    /// Total filled quantity of the order after this fill.
     pub(super) cumulative_quantity: Decimal,
 }
 
 #[derive(Debug)]
 pub(super) struct Account {
     pub(super) id: Uuid,
-    /// What people call it.
+    /// Human-readable account number.
     pub(super) number: String,
     pub(super) created_at: SystemTime,
-    /// What it began with.
     pub(super) initial_cash: Decimal,
     pub(super) cash: Decimal,
-    /// Deposits, and withdrawals as negative ones, the oldest first.
+    /// Deposits, oldest first. Withdrawals are negative.
     pub(super) deposits: Vec<(SystemTime, Decimal)>,
-    /// Whether its broker ends the one exit as soon as a part of the other is filled. Others make it smaller.
+    /// Whether a partial fill of one OCO leg cancels the other. Otherwise the other leg is reduced.
     pub(super) cancels_oco_on_partial_fill: bool,
-    /// The next order that can be split is filled by half, and its rest so much later.
+    /// Injected fault: the next divisible order is half filled, and the rest only after this delay.
     pub(super) half_fill_delay: Option<Duration>,
     pub(super) positions: BTreeMap<String, Position>,
-    /// What it held once, and until when that is still shown.
+    /// Injected fault: an old snapshot of the positions, which is reported until the given time.
     stale_positions: Option<(SystemTime, BTreeMap<String, Position>)>,
-    /// What was traded, the oldest first.
+    /// Fills, oldest first.
     pub(super) trades: Vec<Trade>,
-    /// In the order in which they came.
+    /// Orders, oldest first.
     orders: Vec<Order>,
     rng: Rng,
     pending_updates: Vec<OrderUpdate>,
@@ -151,7 +150,7 @@ impl Account {
         }
     }
 
-    /// Takes an order.
+    /// Places an order with its legs, and returns its id.
     pub(super) fn place(
         &mut self,
         request: OrderRequest,
@@ -180,7 +179,7 @@ impl Account {
         Ok(id)
     }
 
-    /// Takes an order, and rejects it a moment later, as some brokers do.
+    /// Records an order as accepted and then rejected, as brokers that reject asynchronously do.
     pub(super) fn reject(
         &mut self,
         request: &OrderRequest,
@@ -210,7 +209,7 @@ impl Account {
         id
     }
 
-    /// An order, and those that close again what it opens.
+    /// Builds the order for a request, and its bracket exits if any.
     fn build_orders(&mut self, request: &OrderRequest, now: SystemTime) -> (Order, Vec<Order>) {
         let mut build = |kind, side, client_id: Option<String>| {
             let id = new_id(&mut self.rng);
@@ -259,7 +258,7 @@ impl Account {
         (entry, exits)
     }
 
-    /// Cancels an order, and those that depend on it. Some of what follows may come late.
+    /// Cancels an order and its linked orders, with the injected `delays`.
     pub(super) fn cancel_with_delays(
         &mut self,
         id: Uuid,
@@ -274,7 +273,7 @@ impl Account {
         }
     }
 
-    /// Cancels an order, and those that depend on it.
+    /// Cancels an order and its linked orders.
     pub(super) fn cancel(&mut self, id: Uuid, now: SystemTime) -> Result<(), OrderError> {
         let index = self.open_order_index(id)?;
         self.finalize(index, Status::Canceled, OrderEvent::Canceled, now);
@@ -282,7 +281,7 @@ impl Account {
         Ok(())
     }
 
-    /// Puts another order in the place of one.
+    /// Replaces an order with a new one, and returns the new id.
     pub(super) fn replace(
         &mut self,
         id: Uuid,
@@ -310,7 +309,7 @@ impl Account {
             },
             kind,
             time_in_force: change.time_in_force.unwrap_or(old.time_in_force),
-            // What was filled belongs to the order before.
+            // The filled quantity stays with the old order.
             quantity: quantity - old.filled,
             filled: Decimal::ZERO,
             cost: Decimal::ZERO,
@@ -325,7 +324,7 @@ impl Account {
             updated_at: now,
             ..old.clone()
         };
-        // What the old one has promised is free for the new one.
+        // The old order's reserved cash and shares are available to the new one.
         let status = std::mem::replace(&mut self.orders[index].status, Status::Replaced);
         let reserves = self.check_buying_power(&next, quote(&next.symbol), now);
         self.orders[index].status = status;
@@ -342,7 +341,7 @@ impl Account {
         Ok(next_id)
     }
 
-    /// A split: each share becomes so many. The broker changes open orders in place.
+    /// Applies a stock split: each share becomes `ratio` shares. Open orders are adjusted in place.
     pub(super) fn split(&mut self, symbol: &str, ratio: Decimal) {
         let price = |price: Decimal| (price / ratio).round_dp(2);
         for order in &mut self.orders {
@@ -363,7 +362,7 @@ impl Account {
         self.deposits.push((now, cash));
     }
 
-    /// Changes a position by a signed quantity, and leaves the cash as it is.
+    /// Changes a position by a signed quantity, without changing the cash balance.
     pub(super) fn add_to_position(&mut self, symbol: &str, signed: Decimal, price: Decimal) {
         let position = self.positions.entry(symbol.to_owned()).or_default();
         position.apply_fill(signed, price);
@@ -372,12 +371,12 @@ impl Account {
         }
     }
 
-    /// Goes on showing what is held now, until then.
+    /// Keeps reporting the current positions until `until`, to simulate a lagging broker.
     pub(super) fn freeze_reported_positions(&mut self, until: SystemTime) {
         self.stale_positions = Some((until, self.positions.clone()));
     }
 
-    /// What the broker says that is held: it may lag behind.
+    /// Returns the positions as the broker reports them, which may be stale.
     pub(super) fn stale_positions(&self, now: SystemTime) -> &BTreeMap<String, Position> {
         match &self.stale_positions {
             Some((until, reported_positions)) if now < *until => reported_positions,
@@ -385,7 +384,7 @@ impl Account {
         }
     }
 
-    /// The orders, the oldest first.
+    /// Returns all orders, oldest first.
     pub(super) fn orders(&self) -> &[Order] {
         &self.orders
     }
@@ -394,7 +393,7 @@ impl Account {
         self.orders.iter().find(|order| order.id == id)
     }
 
-    /// What has happened since this was asked last.
+    /// Returns the order updates since the last call.
     pub(super) fn take_updates(&mut self) -> Vec<OrderUpdate> {
         std::mem::take(&mut self.pending_updates)
     }
@@ -404,7 +403,7 @@ impl Account {
         order_index.ok_or_else(|| OrderError::NotFound(id.to_string()))
     }
 
-    /// The same of an order of which something may still become.
+    /// Returns the index of an order. Fails if the order is unknown or final.
     fn open_order_index(&self, id: Uuid) -> Result<usize, OrderError> {
         let index = self.index_of(id)?;
         match self.orders[index].status.is_final() {
@@ -436,7 +435,7 @@ impl Account {
 }
 
 impl OrderLink {
-    /// The same, with one order in the place of another.
+    /// Returns the link with order id `old` replaced by `new`.
     fn replace_id(self, old: Uuid, new: Uuid) -> Self {
         let swap = |id| if id == old { new } else { id };
         match self {
@@ -454,7 +453,7 @@ impl OrderLink {
 }
 
 impl Position {
-    /// The average price of what is held.
+    /// Returns the average entry price.
     pub(super) fn average_price(&self) -> Decimal {
         match self.quantity.is_zero() {
             true => Decimal::ZERO,
@@ -462,7 +461,7 @@ impl Position {
         }
     }
 
-    /// Adds what was bought, or takes away what was sold.
+    /// Adds a signed quantity at `price`, and updates the cost basis.
     fn apply_fill(&mut self, signed: Decimal, price: Decimal) {
         let after = self.quantity + signed;
         let grows =

@@ -1,13 +1,13 @@
-//! Alpaca's trading API.
+//! Simulation of Alpaca's trading API.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `read` | PURE: orders, as they are asked for |
-//! | `show` | PURE: orders, accounts, positions and refusals, as they are answered |
-//! | `list` | PURE: which orders are listed |
-//! | `activities` | PURE: what was traded and charged |
-//! | `oauth` | logins of users |
-//! | `updates` | the stream that says what becomes of orders |
+//! | `parse` | PURE: parses order requests |
+//! | `render` | PURE: renders orders, accounts, positions and errors as JSON |
+//! | `list` | PURE: filters the order list |
+//! | `activities` | PURE: fills, fees and transfers |
+//! | `oauth` | OAuth logins |
+//! | `updates` | the stream of order updates |
 
 use std::time::{Duration, SystemTime};
 
@@ -38,19 +38,18 @@ mod updates;
 
 pub(super) use updates::stream;
 
-/// Why a request fails.
+/// Reason why a request fails.
 #[derive(Debug)]
 enum ApiError {
     Unauthorized,
     NoRoute,
     RateLimited,
-    /// The request makes no sense.
+    /// The request is malformed or invalid.
     InvalidRequest(String),
-    /// There are no such activities.
     UnknownActivityType(String),
     NoPosition,
     Order(OrderError),
-    /// It was to fail.
+    /// An injected fault, with the status to return.
     Injected(StatusCode),
 }
 
@@ -68,7 +67,7 @@ impl From<String> for ApiError {
 
 type ApiResult = Result<(StatusCode, Value), ApiError>;
 
-/// Whose request it is: a key with its secret, or a token.
+/// Extracts the credentials of a request: a key and secret, or a token and an empty secret.
 pub(super) fn credentials(request: &HttpRequest) -> Option<(String, String)> {
     let pair = request
         .header("apca-api-key-id")
@@ -77,7 +76,7 @@ pub(super) fn credentials(request: &HttpRequest) -> Option<(String, String)> {
     Some((key.to_owned(), secret.to_owned()))
 }
 
-/// Answers a request; none, if the answer is to be lost.
+/// Handles a request. Returns `None` if an injected fault drops the response.
 pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Option<HttpResponse> {
     let (fault, rate_limit) = match authenticate(venue, request) {
         Ok(authenticated) => authenticated,
@@ -93,10 +92,10 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
     .await
 }
 
-/// Requests that an account may make, and within which time.
+/// Alpaca's rate limit per account: the number of requests and the window.
 const RATE_LIMIT: (u32, Duration) = (200, Duration::from_secs(60));
 
-/// Who asks, what is to go wrong, and how much they may still ask.
+/// Authenticates a request and counts it. Returns the fault to inject and the rate limit status.
 fn authenticate(
     venue: &Venue,
     request: &HttpRequest,
@@ -135,7 +134,7 @@ fn to_response(result: ApiResult, rate_limit: Option<RateLimitStatus>) -> HttpRe
     response
 }
 
-/// Does what is asked for.
+/// Routes a request to its endpoint and executes it.
 fn route(venue: &Venue, request: &HttpRequest) -> ApiResult {
     let (mut state, now) = (venue.lock(), SystemTime::now());
     let (key, secret) = credentials(request)
@@ -246,7 +245,7 @@ fn handle_orders(
                 .iter()
                 .filter(|order| !order.status.is_final());
             let open: Vec<Uuid> = open.map(|order| order.id).collect();
-            // One may take others with it.
+            // Ignore errors: canceling one order may already have canceled linked ones.
             open.iter().for_each(|id| drop(account.cancel(*id, now)));
             let all = open
                 .iter()

@@ -1,4 +1,4 @@
-//! The page at which a user logs in and lets an application in, and the codes that it gives out.
+//! The OAuth consent page, and the authorization codes that it issues.
 
 use std::{
     collections::BTreeMap,
@@ -16,10 +16,10 @@ use crate::http::{self, HttpRequest, HttpResponse};
 
 const CODE_LIFETIME: Duration = Duration::from_secs(30);
 
-/// The key and the secret of an account.
+/// An account's key and secret.
 pub(super) type Credentials = (String, String);
 
-/// Codes that were not redeemed yet, each with its login, its application and its expiry.
+/// Unredeemed authorization codes, each with its credentials, client id and expiry.
 #[derive(Debug, Default)]
 pub(super) struct AuthorizationCodes(BTreeMap<String, (Credentials, String, Instant)>);
 
@@ -32,7 +32,7 @@ impl AuthorizationCodes {
         code
     }
 
-    /// Each code counts once.
+    /// Redeems a code for its credentials. Each code is single-use.
     pub(super) fn redeem(&mut self, code: &str, client: &str) -> Option<Credentials> {
         let (login, issued_to, expires_at) = self.0.remove(code)?;
         (issued_to == client && Instant::now() < expires_at).then_some(login)
@@ -43,7 +43,7 @@ pub(super) fn random_token() -> String {
     format!("{:032x}", fastrand::u128(..))
 }
 
-/// Responds at a broker's address for authorization.
+/// Handles a broker's OAuth authorization endpoint.
 pub(super) fn authorize(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     match request.method {
         Method::GET => page(),
@@ -52,7 +52,7 @@ pub(super) fn authorize(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     }
 }
 
-/// The consent page: a form that submits to its own URL.
+/// Renders the consent page: a form that submits to its own URL.
 fn page() -> HttpResponse {
     const FORM: &str = "<form method=post>\
         <p><label>Name <input name=user required></label>\

@@ -1,4 +1,4 @@
-//! The control routes, for tests: prices and failures on demand.
+//! Control API for tests: sets prices and market hours, and injects faults.
 
 use std::time::{Duration, SystemTime};
 
@@ -23,7 +23,7 @@ struct SetPriceBody {
     price: Decimal,
 }
 
-/// Until when it is closed.
+/// Closes the market until `opens`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SetHoursBody {
@@ -33,11 +33,11 @@ struct SetHoursBody {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SplitBody {
-    /// How many shares one becomes.
+    /// Number of shares that each share becomes.
     into: Decimal,
 }
 
-/// Answers to `/exchange/…`.
+/// Handles requests to `/exchange/…`.
 pub(super) fn handle_request(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     let route = request.path.trim_start_matches("/exchange/");
     match apply_command(venue, request, route) {
@@ -50,7 +50,7 @@ pub(super) fn handle_request(venue: &Venue, request: &HttpRequest) -> HttpRespon
     }
 }
 
-/// Does it; false if there is no such thing.
+/// Executes a control request. Returns false if the route does not exist.
 fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bool, String> {
     let mut state = venue.lock();
     if let Some(symbol) = route.strip_prefix("prices/") {

@@ -1,5 +1,5 @@
-//! Control routes for what happens to an account outside of the API: orders in the broker's app, and
-//! transfers.
+//! Control routes for account activity outside the broker's API: orders placed in the broker's app,
+//! and transfers.
 
 use std::time::{Duration, SystemTime};
 
@@ -25,7 +25,7 @@ pub(super) struct AppOrder {
     quantity: JsonDecimal,
     limit: Option<JsonDecimal>,
     stop: Option<JsonDecimal>,
-    /// How long ago it was placed.
+    /// Backdates the order by this many days.
     #[serde(default)]
     days_ago: u8,
 }

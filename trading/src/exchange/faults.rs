@@ -1,4 +1,4 @@
-//! PURE: faults that were asked for: what is to go wrong, and how often.
+//! PURE: fault injection, configured per account through the control API.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,19 +6,19 @@ use serde::Deserialize;
 
 use super::order::Delays;
 
-/// One thing that is to go wrong.
+/// An injected fault.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fault {
     pub(super) fault: FaultKind,
     #[serde(default = "once")]
     times: u32,
-    /// Only requests with this method.
+    /// Restricts the fault to requests with this HTTP method.
     method: Option<String>,
-    /// How late a request is.
+    /// Delay in milliseconds, for faults that delay something.
     #[serde(default)]
     pub(super) ms: u64,
-    /// What a failure is answered with.
+    /// HTTP status of an injected failure.
     #[serde(default = "unavailable")]
     pub(super) status: u16,
 }
@@ -26,41 +26,41 @@ pub(super) struct Fault {
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum FaultKind {
-    /// Nothing is done, and the answer says so.
+    /// Returns an error without executing the request.
     Fail,
-    /// It is done, and the answer says that it failed.
+    /// Executes the request, but returns an error.
     FailAfter,
-    /// It is done, and the connection ends without an answer.
+    /// Executes the request, then closes the connection without a response.
     #[serde(rename = "lose_answer")]
     LoseResponse,
-    /// It is done later, even if nobody waits any more.
+    /// Executes the request after a delay, even if the caller has disconnected.
     Delay,
-    /// The stream says nothing of something that happened.
+    /// Omits one order update from the stream.
     DropUpdate,
-    /// Only half of an order is filled, and the rest later.
+    /// Fills half of an order, and the rest after a delay.
     PartFill,
-    /// A cancel ends its order only later: off hours it waits for the open.
+    /// Completes a cancel only after a delay, as outside market hours.
     LateCancel,
-    /// An order that was canceled is filled all the same.
+    /// Fills an order after it was canceled.
     LateFill,
-    /// The shares of an order that was canceled can be sold again only later.
+    /// Releases the shares of a canceled order only after a delay.
     LateShares,
-    /// What is held is shown as it is now.
+    /// Keeps reporting the current positions for a while, even if they change.
     LatePositions,
-    /// The user has logged in elsewhere, and a request is refused for that.
+    /// Rejects a request because the user has a competing session elsewhere.
     LoggedInElsewhere,
-    /// The session ends, and another one begins.
+    /// Ends the broker session and starts a new one.
     NewSession,
-    /// The list of orders is empty, as long as the broker does not know them yet.
+    /// Returns an empty order list, as before the broker has loaded the orders.
     BlankList,
-    /// An order is taken, and refused a moment later.
+    /// Accepts an order and rejects it asynchronously.
     RefuseLater,
-    /// An order is taken without its exits.
+    /// Accepts a bracket's entry but rejects its exits.
     RefuseExits,
 }
 
 impl FaultKind {
-    /// Whether it happens to the request that comes next.
+    /// Returns whether the fault applies to the next HTTP request as a whole.
     fn affects_request(self) -> bool {
         matches!(
             self,
@@ -77,7 +77,7 @@ fn unavailable() -> u16 {
     503
 }
 
-/// All that is to go wrong with one account.
+/// Pending faults of one account.
 #[derive(Debug, Default)]
 pub(super) struct FaultQueue(Vec<Fault>);
 
@@ -86,7 +86,7 @@ impl FaultQueue {
         self.0.push(fault);
     }
 
-    /// What goes wrong with this request.
+    /// Consumes and returns the fault for a request with this method, if any.
     pub(super) fn take_for_request(&mut self, method: &str) -> Option<Fault> {
         self.take_matching(|fault| {
             let matches = fault.method.as_ref().is_none_or(|only| only == method);
@@ -94,17 +94,17 @@ impl FaultQueue {
         })
     }
 
-    /// Whether the stream is silent about what happened now.
+    /// Consumes a `DropUpdate` fault, and returns whether there was one.
     pub(super) fn take_dropped_update(&mut self) -> bool {
         self.take(FaultKind::DropUpdate)
     }
 
-    /// Whether this happens now.
+    /// Consumes a fault of this kind, and returns whether there was one.
     pub(super) fn take(&mut self, kind: FaultKind) -> bool {
         self.take_matching(|fault| fault.fault == kind).is_some()
     }
 
-    /// What comes late after an order is canceled now.
+    /// Consumes the faults that affect a cancel at `now`, and returns the resulting delays.
     pub(super) fn take_cancel_delays(&mut self, now: SystemTime) -> Delays {
         let mut late = Delays::default();
         for (kind, then) in [

@@ -1,7 +1,7 @@
-//! PURE: fees of trades, and when they are charged: later than the trades are made, unless somebody
-//! has them charged at once.
+//! PURE: trading fees, and when they are charged: some time after the trade, or earlier on request
+//! of the control API.
 //!
-//! The rates are those that brokers and authorities published in 2026.
+//! The rates are those that brokers and regulators published in 2026.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,26 +14,26 @@ use crate::{
     order_types::Side,
 };
 
-/// Fees that are told for a trade are known so long after it.
+/// Delay between a trade and the report of its fee.
 const FEE_REPORT_DELAY: Duration = Duration::from_secs(10);
 
-/// When fees were charged on demand, the first time first.
+/// Determines when fees are charged. Holds the times of on-demand charges, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct FeeSchedule(Vec<SystemTime>);
 
 impl FeeSchedule {
-    /// Charges what all trades until now cost.
+    /// Charges the fees of all trades up to `now`.
     pub(super) fn charge_now(&mut self, now: SystemTime) {
         self.0.push(now);
     }
 
-    /// Whether the fee is known that is told for a trade.
+    /// Returns whether a trade's fee has been reported by `now`.
     pub(super) fn is_fee_reported(&self, traded_at: SystemTime, now: SystemTime) -> bool {
         self.charge_time(traded_at, traded_at + FEE_REPORT_DELAY) <= now
     }
 
-    /// When the day ends to which a trade belongs, and its fees are booked. Alpaca does so at five past eight in the
-    /// evening in New York, as recorded on paper in November 2026.
+    /// Returns when the daily fees for a trade are booked. Alpaca books them at 20:05 New York
+    /// time, as recorded on a paper account in November 2026.
     pub(super) fn booking_time(&self, traded_at: SystemTime) -> SystemTime {
         let hour = Time::from_hms(20, 5, 0).unwrap_or(Time::MIDNIGHT);
         let at = to_new_york(OffsetDateTime::from(traded_at));
@@ -45,7 +45,7 @@ impl FeeSchedule {
         self.charge_time(traded_at, evening.into())
     }
 
-    /// The usual time, or an earlier one.
+    /// Returns `default_at`, or the first on-demand charge after the trade if that is earlier.
     fn charge_time(&self, traded_at: SystemTime, default_at: SystemTime) -> SystemTime {
         let mut demanded = self.0.iter().copied();
         let first = demanded.find(|at| *at >= traded_at);
@@ -53,14 +53,14 @@ impl FeeSchedule {
     }
 }
 
-/// What Interactive Brokers take for a trade: half a cent for each share, at least a dollar for the order and at most a
-/// hundredth of its value, and what authorities take.
+/// Returns Interactive Brokers' commission for a fill: $0.005 per share, at least $1 per order and
+/// at most 1 % of its value, plus regulatory fees.
 pub(super) fn commission(order: &Order, trade: &Trade) -> Decimal {
     let cumulative_fee = |quantity: Decimal, value: Decimal| {
         let fee = (quantity * Decimal::new(5, 3)).max(Decimal::ONE);
         fee.min(value / Decimal::ONE_HUNDRED)
     };
-    // The value of what was filled before is reckoned by this price: it says how much of the dollar is left.
+    // Value earlier fills at this fill's price, to work out how much of the $1 minimum remains.
     let (now, before) = (
         trade.cumulative_quantity,
         trade.cumulative_quantity - trade.quantity,
@@ -76,22 +76,21 @@ pub(super) fn commission(order: &Order, trade: &Trade) -> Decimal {
     (broker_fee + regulatory_fees).round_dp(2)
 }
 
-/// What the SEC takes for sales worth so much.
+/// Returns the SEC Section 31 fee on sales of this value.
 pub(super) fn sec_section_31_fee(value: Decimal) -> Decimal {
     value * Decimal::new(278, 7)
 }
 
-/// What FINRA takes for so many shares that were sold.
+/// Returns FINRA's Trading Activity Fee on this many shares sold.
 pub(super) fn finra_taf_fee(shares: Decimal) -> Decimal {
     (shares * Decimal::new(166, 6)).min(Decimal::new(830, 2))
 }
 
-/// What the Consolidated Audit Trail takes for so many shares that changed hands.
+/// Returns the Consolidated Audit Trail fee on this many shares traded.
 pub(super) fn cat_fee(shares: Decimal) -> Decimal {
     shares * Decimal::new(46, 6)
 }
 
-/// To the next cent.
 pub(super) fn round_up_to_cent(fee: Decimal) -> Decimal {
     fee.round_dp_with_strategy(2, RoundingStrategy::AwayFromZero)
 }

@@ -1,5 +1,5 @@
-//! PURE: opening hours: always, unless somebody has closed the exchange until a time; as the three
-//! brokers say it.
+//! PURE: market hours, in each broker's format. The market is always open unless the control API
+//! closes it until a given time.
 
 use serde_json::{Value, json};
 use time::{Date, Duration, OffsetDateTime, Time};
@@ -9,20 +9,21 @@ use crate::{
     timestamp,
 };
 
-/// Days that a schedule has.
+/// Number of days in an IBKR trading schedule.
 const SCHEDULE_DAYS: i64 = 14;
 
-/// Until when it is closed, if it is.
+/// The time until which the market is closed, if any.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MarketHours(pub(super) Option<OffsetDateTime>);
 
 impl MarketHours {
-    /// When it opens, if it is closed now.
+    /// Returns when the market reopens, or `None` if it is open.
     pub(super) fn reopens_at(self, now: OffsetDateTime) -> Option<OffsetDateTime> {
         self.0.filter(|opens| *opens > now)
     }
 
-    /// The session of a day in New York; none, if it is closed all day.
+    /// Returns the opening and closing time of a New York date, or `None` if the market is closed
+    /// all day.
     fn session(self, date: Date, now: OffsetDateTime) -> Option<(Time, Time)> {
         let last = Time::from_hms(23, 59, 0).unwrap_or(Time::MIDNIGHT);
         let Some(opens) = self.reopens_at(now).map(to_new_york) else {
@@ -35,7 +36,7 @@ impl MarketHours {
         }
     }
 
-    /// Alpaca's clock.
+    /// Renders the response of Alpaca's clock endpoint.
     pub(super) fn alpaca_clock(self, now: OffsetDateTime) -> Value {
         let midnight = now.replace_time(Time::MIDNIGHT) + Duration::days(1);
         let opens = self.reopens_at(now);
@@ -47,9 +48,9 @@ impl MarketHours {
         })
     }
 
-    /// Schwab's hours of a day.
+    /// Renders Schwab's market hours for a day.
     pub(super) fn schwab_market_hours(self, day: Option<&str>, now: OffsetDateTime) -> Value {
-        // Without a day, or with one that nobody knows, it is today.
+        // A missing or invalid date means today.
         let noon = day.and_then(|day| timestamp::parse_rfc3339(&format!("{day}T12:00:00Z")));
         let date = noon.unwrap_or_else(|| to_new_york(now)).date();
         let session = self.session(date, now).map(|(opens, closes)| {
@@ -66,7 +67,7 @@ impl MarketHours {
         }}})
     }
 
-    /// The schedule of Interactive Brokers.
+    /// Renders Interactive Brokers' trading schedule.
     pub(super) fn ibkr_schedule(self, now: OffsetDateTime) -> Value {
         let today = to_new_york(now).date();
         let days = (0..SCHEDULE_DAYS).map(|day| {

@@ -1,12 +1,12 @@
-//! Interactive Brokers' Web API, as its gateway speaks it and as programs with a login of their own reach it.
+//! Simulation of Interactive Brokers' Web API, both through its gateway and with direct OAuth access.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `sessions` | who is logged in, and what was asked before |
-//! | `read` | PURE: orders, as they are asked for |
-//! | `show` | PURE: orders, accounts and prices, as they are answered |
-//! | `trades` | PURE: what was traded, with its commissions |
-//! | `streamer` | the stream that says what becomes of orders |
+//! | `sessions` | logins, per-session state, and pending confirmations |
+//! | `parse` | PURE: parses order requests |
+//! | `render` | PURE: renders orders, accounts and quotes as JSON |
+//! | `trades` | PURE: fills and their commissions |
+//! | `streamer` | the stream of order updates |
 
 use std::time::{Duration, SystemTime};
 
@@ -36,13 +36,12 @@ mod trades;
 pub(super) use sessions::Sessions;
 pub(super) use streamer::stream;
 
-/// Requests that programs with a login of their own may make, and those that come through the gateway.
+/// Rate limits (requests and window) for direct access and for access through the gateway.
 const DIRECT_RATE_LIMIT: (u32, Duration) = (50, Duration::from_secs(1));
 const GATEWAY_RATE_LIMIT: (u32, Duration) = (10, Duration::from_secs(1));
-/// Positions that a page has.
 const POSITIONS_PER_PAGE: usize = 100;
 
-/// The account's key, and its secret.
+/// An account's key and secret.
 type Credentials = (String, String);
 
 type ApiResult = Result<Value, (StatusCode, String)>;
@@ -61,7 +60,7 @@ fn to_response(result: ApiResult) -> HttpResponse {
     }
 }
 
-/// Answers a request; none, if the answer is to be lost.
+/// Handles a request. Returns `None` if an injected fault drops the response.
 pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Option<HttpResponse> {
     match request.path.as_str() {
         "/oauth2/api/v1/token" => return Some(sessions::token(request)),
@@ -94,7 +93,7 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
         return Some(to_response(unauthorized()));
     };
     if has_competing_session {
-        // That alone is answered, and with status 200.
+        // Only the status endpoints still succeed, with status 200.
         let is_status = request.path.contains("/iserver/auth/");
         return Some(to_response(if is_status {
             Ok(render::auth_status(true))
@@ -194,13 +193,14 @@ fn route(state: &mut VenueState, login: &Credentials, request: &HttpRequest) -> 
             state.ibkr.invalidate_positions(&login.0);
             return Ok(json!({"message": "success"}));
         }
-        // These lists can be had once in five seconds.
+        // These lists are limited to one request every five seconds.
         ("GET", ["iserver", "account", "orders" | "trades"] | ["portfolio", "accounts"])
             if !state.ibkr.try_acquire_list(&login.0, &request.path) =>
         {
             return Err((StatusCode::TOO_MANY_REQUESTS, "Too many requests".into()));
         }
-        // A session that asks for the first time learns nothing; whoever wants it fresh waits for the next answer.
+        // A session's first request returns an empty list, as does a forced refresh. The data comes
+        // with the next one.
         ("GET", ["iserver", "account", list @ ("orders" | "trades")]) => {
             let force: Option<String> = request.query("force").map_err(bad_request)?;
             let is_forced = force.is_some_and(|force| force.eq_ignore_ascii_case("true"));
@@ -229,7 +229,7 @@ fn route(state: &mut VenueState, login: &Credentials, request: &HttpRequest) -> 
     result
 }
 
-/// Requests that need the account alone.
+/// Handles the endpoints that need only the account and no session state.
 fn route_account(
     market: &mut Market,
     customer: &mut Customer,
@@ -305,7 +305,8 @@ fn route_account(
     }
 }
 
-/// Asks back before it obeys, if there is something to ask. Another order makes an open question void.
+/// Returns a confirmation prompt if the order needs one, and otherwise submits it. A new order
+/// voids a pending prompt.
 fn confirm_or_submit(
     state: &mut VenueState,
     login: &Credentials,
@@ -331,7 +332,7 @@ fn submit(state: &mut VenueState, login: &Credentials, submission: parse::Submis
     response
 }
 
-/// Changes an order: it keeps its number, and its place in a group.
+/// Modifies an order, which keeps its id and its group.
 fn modify_order(
     market: &mut Market,
     customer: &mut Customer,
@@ -364,7 +365,7 @@ fn modify_order(
     }
 }
 
-/// Takes an order, and says it as the broker does: with status 200, whatever came of it.
+/// Places an order. Like the real API, reports errors in the body of a 200 response.
 fn place_order(
     market: &mut Market,
     customer: &mut Customer,
@@ -394,7 +395,8 @@ fn place_order(
     }
 }
 
-/// The same of a group without an entry: each row has the name that was sent (recorded on a paper account in 2026).
+/// Builds the placement response for an OCO group. Each row has the client order id that was sent
+/// (recorded on a paper account in 2026).
 fn oco_response(account: &Account, id: Uuid) -> Value {
     let both = account.oco_legs(id).into_iter().flatten().rev();
     let both = both.filter_map(|id| account.order(id));
@@ -406,7 +408,8 @@ fn oco_response(account: &Account, id: Uuid) -> Value {
     both.map(row).collect()
 }
 
-/// One for each ticket: recorded answers have the exits first. So many exits were refused.
+/// Builds the placement response, with one row per ticket and the exits first, as in recorded
+/// responses. `rejected_exits` rows report failures.
 fn placement_response(account: &Account, id: Uuid, rejected_exits: usize) -> Value {
     let entry = account.order(id);
     let exits = match entry.map(|entry| entry.link) {

@@ -1,4 +1,4 @@
-//! PURE: the kind of instrument that a symbol stands for at the exchange.
+//! PURE: derives the kind of instrument from a symbol.
 
 use rust_decimal::Decimal;
 
@@ -6,13 +6,13 @@ use crate::instrument::{US_OPTION_MULTIPLIER, option_right};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InstrumentKind {
-    /// `AAPL`
+    /// A US stock, such as `AAPL`.
     UsStock,
-    /// `T:TSE`. It is priced in Canadian dollars, at par.
+    /// A foreign listing, such as `T:TSE`. Priced in Canadian dollars, at par with the US dollar.
     ForeignStock,
-    /// `AAPL300118C00250000`
+    /// An option with an OCC symbol, such as `AAPL300118C00250000`.
     Option,
-    /// `BTC/USD`
+    /// A crypto pair, such as `BTC/USD`.
     Crypto,
 }
 
@@ -34,7 +34,7 @@ impl InstrumentKind {
     }
 }
 
-/// The units that the price of one contract is for.
+/// Returns the contract multiplier: the number of units per contract.
 pub(super) fn multiplier(symbol: &str) -> Decimal {
     match InstrumentKind::of(symbol) {
         InstrumentKind::Option => US_OPTION_MULTIPLIER.into(),
@@ -42,7 +42,7 @@ pub(super) fn multiplier(symbol: &str) -> Decimal {
     }
 }
 
-/// The ticker, which a foreign listing and an option share with a US stock.
+/// Returns the base ticker, which a foreign listing or an option may share with a US stock.
 pub(super) fn ticker(symbol: &str) -> &str {
     match InstrumentKind::of(symbol) {
         InstrumentKind::UsStock => symbol,

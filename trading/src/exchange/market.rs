@@ -1,4 +1,4 @@
-//! PURE: market prices that move by chance, the same for the same seed.
+//! PURE: market prices as a random walk, deterministic for a given seed.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use rust_decimal::{Decimal, prelude::ToPrimitive};
 
 use super::{fees::FeeSchedule, hours::MarketHours, instrument::multiplier, order::Quote};
 
-/// Half of what lies between the prices of sellers and buyers.
+/// Half of the bid-ask spread.
 const HALF_SPREAD: Decimal = Decimal::from_parts(1, 0, 0, false, 2);
 
 #[derive(Debug, Default)]
@@ -20,9 +20,9 @@ pub(super) struct Market {
 
 #[derive(Debug)]
 struct SymbolPrice {
-    /// The middle, in cents.
+    /// Mid price.
     cents: u64,
-    /// Whether somebody has set it: then it stays.
+    /// Whether the price was set through the control API, which stops it from moving.
     is_pinned: bool,
     rng: Rng,
 }
@@ -35,7 +35,7 @@ impl Market {
         }
     }
 
-    /// What a share costs now.
+    /// Returns the current bid and ask of a symbol.
     pub(super) fn quote(&mut self, symbol: &str) -> Quote {
         let middle = Decimal::new(self.price(symbol).cents as i64, 2);
         Quote {
@@ -44,29 +44,29 @@ impl Market {
         }
     }
 
-    /// The current market value of a position.
+    /// Returns the current market value of a position.
     pub(super) fn value(&mut self, symbol: &str, quantity: Decimal) -> Decimal {
         quantity * self.quote(symbol).mid() * multiplier(symbol)
     }
 
-    /// Sets a price that stays; without one it moves again.
+    /// Pins a price, or lets it move again if `cents` is `None`.
     pub(super) fn pin_price(&mut self, symbol: &str, cents: Option<u64>) {
         let price = self.price(symbol);
         price.cents = cents.unwrap_or(price.cents).max(2);
         price.is_pinned = cents.is_some();
     }
 
-    /// Each share becomes so many, and costs so much less.
+    /// Divides a price by the ratio of a stock split.
     pub(super) fn split(&mut self, symbol: &str, into: Decimal) {
         let price = self.price(symbol);
         let cents = (Decimal::from(price.cents) / into).round().to_u64();
         price.cents = cents.unwrap_or(price.cents).max(2);
     }
 
-    /// A moment later.
+    /// Advances all unpinned prices by one tick.
     pub(super) fn step(&mut self) {
         for price in self.prices.values_mut().filter(|price| !price.is_pinned) {
-            // At most a thousandth, up as often as down.
+            // Move by at most 0.1 %, up or down with equal probability.
             let max_change = (price.cents / 1000).max(1);
             let change = price.rng.u64(0..=2 * max_change);
             price.cents = (price.cents + change).saturating_sub(max_change).max(2);

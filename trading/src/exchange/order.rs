@@ -1,4 +1,4 @@
-//! PURE: an order, as every broker knows it.
+//! PURE: broker-independent model of orders and quotes.
 
 use std::time::SystemTime;
 
@@ -7,12 +7,12 @@ use uuid::Uuid;
 
 use crate::order_types::{OrderType, Side, TimeInForce, TrailOffset};
 
-/// How far it has come.
+/// Lifecycle state of an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
-    /// It waits for its price.
+    /// Active, and waiting for its price.
     Working,
-    /// It waits for another order.
+    /// Inactive until its entry order fills.
     Held,
     PartlyFilled,
     Filled,
@@ -22,45 +22,45 @@ pub(super) enum Status {
 }
 
 impl Status {
-    /// Whether nothing more becomes of it.
+    /// Returns whether the order can no longer change.
     pub(super) fn is_final(self) -> bool {
         !matches!(self, Self::Working | Self::Held | Self::PartlyFilled)
     }
 }
 
-/// What ties it to others.
+/// An order's role in a bracket or OCO group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OrderLink {
     Standalone,
-    /// It opens a position; the others take profit and stop the loss.
+    /// Opens a position, with take-profit and stop-loss exits.
     Entry {
         profit: Uuid,
         loss: Uuid,
     },
-    /// It closes the position that `entry` opens; `other` goes if it fills.
+    /// Closes the position that `entry` opens. Filling it cancels `sibling`.
     Exit {
         entry: Uuid,
         sibling: Uuid,
     },
 }
 
-/// What comes late after somebody has canceled an order, and when.
+/// Times of an order's delayed effects, set by injected faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Delays {
-    /// It ends only then, as if the exchange had to open first.
+    /// Time at which a pending cancel completes, as if the market had to open first.
     pub(super) cancel_at: Option<SystemTime>,
-    /// It is filled all the same.
+    /// Time at which the order fills although it was canceled.
     pub(super) late_fill_at: Option<SystemTime>,
-    /// Its shares can be sold again.
+    /// Time at which the canceled order's shares can be sold again.
     pub(super) shares_released_at: Option<SystemTime>,
-    /// What is left of it can be filled.
+    /// Time from which the remainder of a half-filled order can fill.
     pub(super) remainder_at: Option<SystemTime>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Order {
     pub(super) id: Uuid,
-    /// The caller's own name for it.
+    /// Order id chosen by the client.
     pub(super) client_id: String,
     pub(super) symbol: String,
     pub(super) side: Side,
@@ -68,18 +68,18 @@ pub(super) struct Order {
     pub(super) time_in_force: TimeInForce,
     pub(super) quantity: Decimal,
     pub(super) filled: Decimal,
-    /// What the filled part has cost.
+    /// Total cost of the filled quantity.
     pub(super) cost: Decimal,
-    /// What the account keeps for each share that is not yet filled.
+    /// Cash reserved for each unfilled share.
     pub(super) reserved_per_share: Decimal,
     pub(super) status: Status,
-    /// Whether the stop price was reached.
+    /// Whether the stop price has been reached.
     pub(super) is_triggered: bool,
-    /// The best price since it came, if it follows that.
+    /// Best price since the order was placed, for a trailing stop.
     pub(super) best_price: Option<Decimal>,
     pub(super) delays: Delays,
     pub(super) link: OrderLink,
-    /// Why it was rejected.
+    /// Reason for the rejection, if the order was rejected.
     pub(super) reason: Option<String>,
     pub(super) replaces: Option<Uuid>,
     pub(super) replaced_by: Option<Uuid>,
@@ -92,22 +92,22 @@ impl Order {
         self.quantity - self.filled
     }
 
-    /// Whether it closes what another one opens.
+    /// Returns whether the order is a bracket exit or an OCO leg.
     pub(super) fn is_exit(&self) -> bool {
         matches!(self.link, OrderLink::Exit { .. })
     }
 
-    /// Whether it and another one close what was held before.
+    /// Returns whether the order is a leg of an OCO pair on an existing position.
     pub(super) fn is_oco_leg(&self) -> bool {
         matches!(self.link, OrderLink::Exit { entry, sibling } if entry == self.id || entry == sibling)
     }
 
-    /// The average price of what was filled.
+    /// Returns the average fill price, or `None` if nothing is filled.
     pub(super) fn average_price(&self) -> Option<Decimal> {
         (!self.filled.is_zero()).then(|| (self.cost / self.filled).round_dp(6).normalize())
     }
 
-    /// The price at which it can be filled now, if it can.
+    /// Returns the price at which the order fills at this quote, or `None` if it does not.
     pub(super) fn fill_price(&self, quote: Quote) -> Option<Decimal> {
         let price = quote.taker_price(self.side);
         let is_within_limit = |limit: Decimal| match self.side {
@@ -123,7 +123,7 @@ impl Order {
         fills.then_some(price)
     }
 
-    /// Follows the best price, if that is how it waits.
+    /// Updates the best price of a trailing stop.
     pub(super) fn update_trail(&mut self, quote: Quote) {
         if self.kind.trail().is_none() {
             return;
@@ -135,7 +135,7 @@ impl Order {
         });
     }
 
-    /// The price that it waits for.
+    /// Returns the current stop price. For a trailing stop it follows the best price.
     pub(super) fn stop_price(&self) -> Option<Decimal> {
         let (Some(trail), Some(best_price)) = (self.kind.trail(), self.best_price) else {
             return self.kind.stop();
@@ -151,7 +151,7 @@ impl Order {
         )
     }
 
-    /// Whether its stop price is reached.
+    /// Returns whether the quote reaches the stop price.
     pub(super) fn is_stop_reached(&self, quote: Quote) -> bool {
         let Some(stop) = self.stop_price() else {
             return false;
@@ -163,7 +163,7 @@ impl Order {
     }
 }
 
-/// What a share can be sold and bought for.
+/// Best bid and ask of a symbol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Quote {
     pub(super) bid: Decimal,
@@ -171,7 +171,7 @@ pub(super) struct Quote {
 }
 
 impl Quote {
-    /// What whoever does not wait pays or gets.
+    /// Returns the price that a market order gets: the ask for a buy, the bid for a sell.
     pub(super) fn taker_price(self, side: Side) -> Decimal {
         match side {
             Side::Buy => self.ask,
@@ -179,7 +179,7 @@ impl Quote {
         }
     }
 
-    /// The middle.
+    /// Returns the midpoint between bid and ask.
     pub(super) fn mid(self) -> Decimal {
         (self.bid + self.ask) / Decimal::TWO
     }

@@ -1,13 +1,13 @@
-//! Schwab's trader API.
+//! Simulation of Schwab's trader API.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `logins` | who has logged in, and the tokens that stand for that |
-//! | `manners` | PURE: ways of the broker that not every login meets |
-//! | `read` | PURE: orders, as they are asked for |
-//! | `show` | PURE: orders and accounts, as they are answered |
-//! | `transactions` | PURE: what was traded, with its fees |
-//! | `streamer` | the stream that says that something has happened |
+//! | `logins` | OAuth logins and their tokens |
+//! | `quirks` | PURE: broker behaviours that only some logins encounter |
+//! | `parse` | PURE: parses order requests |
+//! | `render` | PURE: renders orders and accounts as JSON |
+//! | `transactions` | PURE: fills and their fees |
+//! | `streamer` | the stream of account activity notifications |
 
 use std::time::{Duration, SystemTime};
 
@@ -43,14 +43,15 @@ use quirks::LocationHeader;
 pub(super) use quirks::Quirks;
 pub(super) use streamer::stream;
 
-/// Where the broker says that its orders are, wherever it is itself: its clients look for that.
+/// Base URL in `Location` headers. Always the real API's, because Schwab's client libraries match
+/// on it.
 const LOCATION_BASE_URL: &str = "https://api.schwabapi.com/trader/v1";
-/// The first order of an account has the next number.
+/// An account's order ids count up from this value plus one.
 const ORDER_ID_BASE: usize = 1_000_000_000;
-/// Requests that an account may make, and within which time.
+/// Schwab's rate limit per account: the number of requests and the window.
 const RATE_LIMIT: (u32, Duration) = (120, Duration::from_secs(60));
 
-/// A status, what is said, and where a new order is.
+/// Status, body and `Location` header of a response, or the status and message of an error.
 type ApiResult = Result<(StatusCode, Value, Option<String>), (StatusCode, String)>;
 
 fn bad_request(message: String) -> (StatusCode, String) {
@@ -65,7 +66,7 @@ fn ok_response(body: Value) -> ApiResult {
     Ok((StatusCode::OK, body, None))
 }
 
-/// Answers a request; none, if the answer is to be lost.
+/// Handles a request. Returns `None` if an injected fault drops the response.
 pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Option<HttpResponse> {
     if let Some(endpoint) = request.path.strip_prefix("/v1/oauth/") {
         return Some(logins::handle_request(venue, request, endpoint));
@@ -78,7 +79,7 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
         login.and_then(|(key, secret)| {
             let (_, customer) = state.authenticate(&key, &secret)?;
             let fault = customer.faults.take_for_request(request.method.as_str());
-            // Only what changes orders is counted.
+            // Only requests that change orders count against the limit.
             let is_counted = request.method != "GET";
             let rate_limit = is_counted
                 .then(|| state.count_request(&key, RATE_LIMIT))
@@ -181,8 +182,9 @@ fn route(
 ) -> ApiResult {
     let path: Vec<&str> = request.path.trim_matches('/').split('/').collect();
     let account = &mut customer.account;
-    // «live until one of the orders receives a partial or complete execution. When this occurs, a request to cancel the
-    // other order is sent» (help of StreetSmart Central, Advanced Order Types)
+    // «live until one of the orders receives a partial or complete execution. When this occurs, a
+    // request to cancel the other order is sent» (help of StreetSmart Central, Advanced Order
+    // Types)
     account.cancels_oco_on_partial_fill = true;
     let hash = render::account_hash(account);
     match (request.method.as_str(), &path[..]) {
@@ -272,7 +274,7 @@ fn handle_orders(
                 .json::<parse::OrderBody>()
                 .and_then(parse::OrderBody::into_request);
             let order_request = order_request.map_err(bad_request)?;
-            // What it refuses, it says later.
+            // Schwab accepts the request and reports a rejection later, in the order's status.
             let id = match quirks.closing_only && !is_closing(account, &order_request) {
                 true => {
                     let reason = "This account may only close positions.".to_owned();
@@ -302,7 +304,7 @@ fn handle_orders(
             let orders = account.orders().iter().rev();
             let entered_at = |order: &Order| quirks.broker_time(order.created_at);
             let orders = orders.filter(|order| (from..=to).contains(&entered_at(order)));
-            // Exits stand below their entry, or together.
+            // List exits under their entry, and an OCO pair as one order.
             let is_first = |order: &Order| match account.oco_legs(order.id) {
                 Some([first, _]) => order.is_oco_leg() && order.id == first,
                 None => true,
@@ -323,7 +325,7 @@ fn handle_orders(
             let order = at.and_then(|at| account.orders().get(at));
             let order = order.ok_or_else(not_found)?.clone();
             match method {
-                // What holds it and another one together has the same number.
+                // The OCO container has the same id as its last leg.
                 "GET" => ok_response(match account.oco_legs(order.id) {
                     Some(both) if both[1] == order.id => render::oco_order(account, both, quirks),
                     _ => render::order(account, &order, quirks),
@@ -360,8 +362,8 @@ fn handle_orders(
     }
 }
 
-/// Puts other orders in the place of one, and of those that belong to it. No document says what becomes of a group of
-/// which one order is replaced, so that is not done here.
+/// Replaces a whole bracket or OCO group. Replacing a single leg is rejected, because its effect on
+/// the group is undocumented.
 fn replace_group(
     account: &mut Account,
     order: &Order,
@@ -380,14 +382,14 @@ fn replace_group(
         Err(
             error @ (OrderError::InsufficientFunds { .. } | OrderError::InsufficientShares { .. }),
         ) => {
-            // What it refuses, it says later; the old ones stay.
+            // Rejections are reported later, in the new order's status; the old orders remain.
             Ok(account.reject(&order_request, render::order_error(&error), now))
         }
         placed => placed.map_err(|error| render::order_error(&error)),
     }
 }
 
-/// Whether an order makes a position smaller.
+/// Returns whether an order reduces a position.
 fn is_closing(account: &Account, order_request: &OrderRequest) -> bool {
     let held = account.positions.get(&order_request.symbol);
     let held = held.map_or(Decimal::ZERO, |held| held.quantity);

@@ -1,4 +1,4 @@
-//! Upgrades of requests to WebSockets.
+//! WebSocket upgrades for the brokers' streams.
 
 use hyper::{Request, StatusCode, body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
@@ -12,7 +12,7 @@ use crate::http::{self, HttpResponse};
 
 pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// Answers a request, and serves the socket that it becomes.
+/// Returns the upgrade response, and runs `serve` on the resulting WebSocket in a new task.
 pub(super) fn accept_upgrade<F>(
     request: &mut Request<Incoming>,
     serve: impl FnOnce(Socket) -> F + Send + 'static,
@@ -29,7 +29,7 @@ where
         if let Ok(upgraded) = upgrade.await {
             let io = TokioIo::new(upgraded);
             let socket = WebSocketStream::from_raw_socket(io, Role::Server, None).await;
-            // Whoever leaves has heard enough.
+            // An error only means that the client disconnected.
             let _ = serve(socket).await;
         }
     });

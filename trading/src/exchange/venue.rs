@@ -1,4 +1,5 @@
-//! The trading floor: all accounts and prices, and the time that moves them.
+//! Shared state of the simulated exchange: all accounts and prices, and the tick that advances
+//! them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,10 +23,10 @@ use super::{
 };
 use crate::locks::lock;
 
-/// How often prices move and orders are filled.
+/// Interval at which prices move and orders are matched.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const MINUTE: Duration = Duration::from_secs(60);
-/// What happened and was not yet sent; a stream that is further behind misses some.
+/// Number of order updates buffered per account. A stream that lags further misses some.
 const UPDATE_CHANNEL_CAPACITY: usize = 1000;
 
 pub(super) struct Venue(Mutex<VenueState>);
@@ -35,28 +36,28 @@ pub(super) struct VenueState {
     pub(super) market: Market,
     customers: BTreeMap<String, Customer>,
     pub(super) codes: AuthorizationCodes,
-    /// The access tokens of Alpaca's OAuth logins.
+    /// Access tokens issued by Alpaca's OAuth login.
     pub(super) alpaca_tokens: BTreeMap<String, Credentials>,
     pub(super) schwab: schwab::Logins,
     pub(super) ibkr: ibkr::Sessions,
 }
 
-/// An account, and how its owner is dealt with.
+/// An account with its secret, injected faults, update stream and rate limiter.
 pub(super) struct Customer {
     secret: String,
     pub(super) account: Account,
     pub(super) faults: FaultQueue,
     pub(super) updates: Sender<OrderUpdate>,
-    /// The requests of the last minute.
+    /// Times of the requests in the current rate limit window.
     request_times: VecDeque<Instant>,
 }
 
-/// How many requests an account may still make.
+/// An account's rate limit status after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RateLimitStatus {
     pub(super) limit: u32,
     pub(super) remaining: u32,
-    /// When there is more.
+    /// Time at which the oldest request leaves the window.
     pub(super) reset_at: SystemTime,
     pub(super) is_exceeded: bool,
 }
@@ -78,7 +79,7 @@ impl Venue {
         lock(&self.0)
     }
 
-    /// Lets time pass.
+    /// Moves prices, matches orders and publishes updates on every tick. Never returns.
     pub(super) async fn run(&self) {
         let mut steps = tokio::time::interval(TICK_INTERVAL);
         loop {
@@ -102,7 +103,8 @@ impl Venue {
 }
 
 impl VenueState {
-    /// The account of this key, opened by whoever names it first; none if the secret is another.
+    /// Returns the account for `key`, creating it on first use. Returns `None` if the secret is
+    /// wrong.
     pub(super) fn authenticate(
         &mut self,
         key: &str,
@@ -126,7 +128,8 @@ impl VenueState {
         (customer.secret == secret).then_some((&mut self.market, customer))
     }
 
-    /// Replaces an access token by the key and the secret that it stands for; none, if it was revoked.
+    /// Resolves an access token to its key and secret; other credentials pass through. Returns
+    /// `None` for a revoked token.
     pub(super) fn resolve_token(&self, login: Credentials) -> Option<Credentials> {
         match login.0.starts_with(TOKEN_PREFIX) && login.1.is_empty() {
             true => self.alpaca_tokens.get(&login.0).cloned(),
@@ -134,7 +137,7 @@ impl VenueState {
         }
     }
 
-    /// Splits shares, for all who hold them.
+    /// Applies a stock split to the market and to all accounts.
     pub(super) fn split(&mut self, symbol: &str, into: Decimal) {
         self.market.split(symbol, into);
         for customer in self.customers.values_mut() {
@@ -142,7 +145,8 @@ impl VenueState {
         }
     }
 
-    /// Counts a request where the broker takes so many within a time.
+    /// Counts a request against the configured rate limit, or else against `broker_limit`. Returns
+    /// `None` if there is no limit.
     pub(super) fn count_request(
         &mut self,
         key: &str,
@@ -157,12 +161,12 @@ impl VenueState {
     }
 }
 
-/// The number of an account, the same whenever the exchange is opened. So begin accounts on paper.
+/// Derives a stable account number from the key. Paper accounts start with `PA`.
 fn account_number(key: &str) -> String {
     format!("PA{:08X}", crc32fast::hash(key.as_bytes()))
 }
 
-/// What happens next; nothing, where nobody listens.
+/// Waits for the next order update. Never resolves if there is no subscription.
 pub(super) async fn next_update(updates: Option<&mut Receiver<OrderUpdate>>) -> OrderUpdate {
     if let Some(updates) = updates {
         loop {
@@ -177,11 +181,11 @@ pub(super) async fn next_update(updates: Option<&mut Receiver<OrderUpdate>>) -> 
 }
 
 impl Customer {
-    /// Tells the streams what has happened.
+    /// Sends the account's pending order updates to its streams.
     pub(super) fn publish_updates(&mut self) {
         for update in self.account.take_updates() {
             if !self.faults.take_dropped_update() {
-                // Nobody may be listening.
+                // Fails only if no stream is subscribed.
                 let _ = self.updates.send(update);
             }
         }

@@ -1,4 +1,4 @@
-//! Responses that are sent while they are written.
+//! Streaming HTTP responses, written from a blocking thread.
 
 use std::{
     io::{self, BufWriter, Write},
@@ -17,16 +17,16 @@ use tokio::{runtime::Handle, sync::mpsc};
 use super::HttpResponse;
 
 const CHUNK_SIZE: usize = 64 << 10;
-/// Chunks that wait for the client. When they are full, the writer waits.
+/// Number of chunks buffered for the client. A full buffer applies backpressure to the writer.
 const QUEUED_CHUNKS: usize = 4;
-/// How long it waits; a client that reads nothing must not hold a thread for good.
+/// Maximum time that the writer blocks, so that a stalled client cannot hold a thread forever.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The writing end of a response. `None` marks the regular end.
+/// Writing end of a streamed response. Sending `None` marks a clean end.
 pub(crate) struct BodyWriter(mpsc::Sender<Option<Bytes>>);
 
-/// Responds with what `write` writes on a blocking thread. If that fails, the connection is reset, so
-/// that the client does not take a part for the whole.
+/// Streams what `write` produces on a blocking thread. On failure the connection is reset, so that
+/// the client cannot mistake a partial body for a complete one.
 pub(crate) fn stream(
     content_type: &'static str,
     write: impl FnOnce(&mut BufWriter<BodyWriter>) -> io::Result<()> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Reading the journal and the archive while they are in use, one line at a time.
+//! Streaming reads of the journal and the archive while they are being written.
 
 use std::{
     collections::{HashSet, hash_map::DefaultHasher},
@@ -10,16 +10,16 @@ use std::{
 use super::{ARCHIVE_FILE, Journal, decode_line};
 use crate::book::JournalRecord;
 
-/// Open files with all records so far, even if some move to the archive meanwhile.
+/// Open files that contain all records so far, even if compaction runs meanwhile.
 #[derive(Debug)]
 pub(crate) struct JournalSnapshot {
-    /// The archive comes first.
+    /// The archive, if any, followed by the journal.
     files: Vec<File>,
 }
 
 impl Journal {
     pub(crate) fn snapshot(&self) -> io::Result<JournalSnapshot> {
-        // In this order, a record that moves between the two is in at least one.
+        // Open the journal first, so that a record being archived is in at least one of the files.
         let mut files = vec![File::open(&self.path)?];
         match File::open(self.path.with_file_name(ARCHIVE_FILE)) {
             Ok(archive) => files.insert(0, archive),
@@ -29,7 +29,7 @@ impl Journal {
         Ok(JournalSnapshot { files })
     }
 
-    /// The records of an account's orders that are not archived.
+    /// Returns an account's records that are not archived.
     pub(crate) fn account_records(&self, account: &str) -> io::Result<Vec<JournalRecord>> {
         let mut records = Vec::new();
         for_each_record(&File::open(&self.path)?, |record| {
@@ -38,7 +38,7 @@ impl Journal {
         Ok(records)
     }
 
-    /// All that happened to an order.
+    /// Returns all records of an order, including archived ones.
     pub(crate) fn order_history(&self, order: &str) -> io::Result<Vec<JournalRecord>> {
         let mut order_history = Vec::new();
         let is_match = |record: &JournalRecord| record.order == order;
@@ -49,7 +49,7 @@ impl Journal {
 }
 
 impl JournalSnapshot {
-    /// Visits the records of an account; those of one order come in the order in which they happened.
+    /// Visits an account's records. Each order's records come in chronological order.
     pub(crate) fn scan(
         &mut self,
         account: &str,
@@ -67,7 +67,7 @@ impl JournalSnapshot {
         for file in &mut self.files {
             file.rewind()?;
             for_each_record(file, |record| {
-                // What was being moved at a crash is in both.
+                // A crash during compaction leaves records in both files.
                 if is_match(&record) && known.insert(fingerprint(&record)) {
                     visit(record);
                 }

@@ -1,4 +1,4 @@
-//! Tests of the journal: what is written is there, and damage is noticed.
+//! Tests of the journal's durability and corruption detection.
 
 use std::{num::NonZeroU32, sync::LazyLock};
 
@@ -25,7 +25,7 @@ fn block_on<F: Future>(work: F) -> F::Output {
     runtime.unwrap().block_on(work)
 }
 
-/// A journal with four lines behind the first.
+/// Bytes of a journal with a header and four lines.
 static SAMPLE_JOURNAL: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let dir = tempfile::tempdir().unwrap();
     let (journal, _) = Journal::open(dir.path()).unwrap();
@@ -35,7 +35,7 @@ static SAMPLE_JOURNAL: LazyLock<Vec<u8>> = LazyLock::new(|| {
     fs::read(dir.path().join(JOURNAL_FILE)).unwrap()
 });
 
-/// Reads a copy of a journal.
+/// Parses journal bytes through a temporary file.
 fn read_bytes(bytes: &[u8]) -> Result<Vec<JournalRecord>, JournalError> {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(bytes).unwrap();
@@ -94,7 +94,7 @@ fn compaction_archives_orders_and_keeps_history() {
     for number in 0..6 {
         block_on(journal.write(record(number))).unwrap();
     }
-    // Twice, as after a death between the two files.
+    // Run twice, as after a crash between writing the two files.
     for _ in 0..2 {
         let old = BTreeSet::from([
             (record(1).account, "1".to_owned()),
@@ -121,7 +121,7 @@ fn compaction_archives_orders_and_keeps_history() {
     }
 }
 
-/// After a power cut, the later blocks of a write may be there without the earlier ones.
+/// After a power failure, a write's later sectors may be on disk without the earlier ones.
 #[test]
 fn torn_last_write_is_dropped_and_earlier_one_reported() {
     let mut intact = HEADER.as_bytes().to_vec();
@@ -167,7 +167,7 @@ proptest! {
         let mut damaged = intact.clone();
         damaged[at] ^= 1 << bit;
         match read_bytes(&damaged) {
-            // A line without an end was cut short.
+            // A flipped final newline looks like a truncated write.
             Ok(records) => {
                 prop_assert_eq!((at, records.len()), (intact.len() - 1, 3));
             }

@@ -1,6 +1,6 @@
-//! PURE: where the cost basis is lost. Shares that were held from before, split, transferred or
-//! assigned come without a trade, so the broker's position then differs from the sum of the trades.
-//! Brokers report such events in different ways, or not at all; each reports positions.
+//! PURE: detects where the cost basis is unknown. Shares that were already held, split, transferred
+//! or assigned arrive without a trade, so the broker's position differs from the sum of the trades.
+//! Brokers report such events inconsistently or not at all, but all of them report positions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{Trade, UnknownPnlReason};
 
-/// How long a position may lag behind a trade.
+/// Maximum time for which a position may lag behind a trade.
 pub(crate) const POSITION_LAG_MS: u64 = 120_000;
-/// How far a broker's clock may be ahead.
+/// Maximum time by which a broker's clock may be ahead.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
-/// Positions in US stocks, as the broker has reported them.
+/// US stock positions reported by the broker at one time.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Holdings {
-    /// By this machine's clock, in ms since 1970.
+    /// Local Unix time in ms.
     pub(crate) at: u64,
-    /// Whether a symbol that is missing is not held. Else it has not changed.
+    /// If `true`, missing symbols are not held. Otherwise they are unchanged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_complete: bool,
     pub(crate) shares: BTreeMap<String, Decimal>,
@@ -45,23 +45,23 @@ impl Holdings {
     }
 }
 
-/// A position that the trades do not explain. Indices are those of the symbol's trades.
+/// A position that the trades do not explain. Indices refer to the symbol's trades.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Discrepancy {
-    /// The trades before this one were borne out by a position.
+    /// Index of the first trade not confirmed by a position.
     pub(super) verified: usize,
-    /// The first trade after the position was reported.
+    /// Index of the first trade after the position was reported.
     pub(super) next: usize,
     pub(super) held: Decimal,
     pub(super) reason: UnknownPnlReason,
 }
 
-/// Compares the trades of one symbol, oldest first, with its positions.
+/// Compares one symbol's trades, oldest first, with its reported positions.
 pub(super) fn find_discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Vec<Discrepancy> {
     let Some(symbol) = trades.first().map(|trade| &trade.symbol) else {
         return Vec::new();
     };
-    // The sum of the first `n` trades, and the time by which all of them had happened.
+    // Prefix sums of the trades, and the time by which each prefix had happened.
     let (mut sums, mut times) = (vec![Decimal::ZERO], Vec::<u64>::new());
     for trade in trades {
         sums.push(sums[sums.len() - 1] + trade.signed_quantity());
@@ -76,15 +76,15 @@ pub(super) fn find_discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Ve
     while let Some((index, (at, held))) = positions.next() {
         let earliest = count_until(at.saturating_sub(POSITION_LAG_MS));
         let (next, skewed) = (count_until(at), count_until(at + CLOCK_SKEW_MS));
-        // Whatever the clocks say, a position does not include an order that was sent later.
+        // Regardless of clock skew, a position cannot include an order sent later.
         let was_sent = |trade: &&&Trade| trade.local_bounds.is_none_or(|(sent, _)| sent <= at);
         let latest = next + trades[next..skewed].iter().take_while(was_sent).count();
         let mut candidates = (next..=latest).chain((earliest..next).rev());
         let matched = candidates.find(|count| sums[*count] + offset == held);
-        // A trade may be several fills, and the position may be from between them.
+        // A trade may consist of several fills, and the position may be from between them.
         let is_within = |pair: &[Decimal]| (pair[0] + offset < held) != (pair[1] + offset < held);
         let may_lag = matched.is_some() || sums[earliest..=latest].windows(2).any(is_within);
-        // A lag looks like a split, until a later position has caught up.
+        // Lag is indistinguishable from a split until a later position catches up.
         let is_last = positions.peek().is_none();
         if matched.is_some_and(|count| count >= next) || may_lag && !is_last {
             verified = verified.max(matched.unwrap_or(0).min(next));

@@ -1,5 +1,5 @@
-//! PURE: dating own trades by the broker's fills. A poll of an order shows only its total, which
-//! after an outage may be that of several days.
+//! PURE: dates our own trades by the broker's fills. Polling shows only an order's total, which
+//! after an outage may span several days.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use rust_decimal::Decimal;
 use super::{Ledger, Trade, trading_day};
 use crate::fill::Fill;
 
-/// The fills of own orders, by the orders' ids.
+/// Fills of our own orders, by order id.
 #[derive(Debug, Default)]
 pub(crate) struct OwnFills(HashMap<String, Vec<OwnFill>>);
 
@@ -20,7 +20,7 @@ struct OwnFill {
 }
 
 impl OwnFills {
-    /// Ignores the fill of an external order.
+    /// Adds a fill, unless it belongs to an external order.
     pub(crate) fn add(&mut self, ledger: &Ledger, fill: &Fill) {
         if let Some(order) = ledger.order_ids_by_broker_id.get(&fill.order) {
             self.0.entry(order.clone()).or_default().push(OwnFill {
@@ -31,13 +31,13 @@ impl OwnFills {
         }
     }
 
-    /// Gives each trade the time of its last fill, and splits one whose fills are of several days.
+    /// Gives each trade the time of its last fill, and splits trades whose fills span several days.
     pub(crate) fn assign_dates(mut self, trades: &mut Vec<Trade>) {
         let mut filled: HashMap<&str, Decimal> = HashMap::new();
         for trade in trades.iter() {
             *filled.entry(&trade.order).or_default() += trade.quantity;
         }
-        // Unless all fills of an order are known, it is not known which are whose.
+        // Fills can be assigned to trades only if all of an order's fills are known.
         self.0.retain(|order, parts| {
             parts.sort_by_key(|part| part.at);
             let sum: Decimal = parts.iter().map(|part| part.quantity).sum();
@@ -53,7 +53,7 @@ impl OwnFills {
     }
 }
 
-/// Leaves the trade with its last day, and returns a trade for each day before.
+/// Reduces the trade to its last day, and returns one trade for each earlier day.
 fn split_off_earlier_days(trade: &mut Trade, parts: &[OwnFill]) -> Vec<Trade> {
     let (begin, end) = (trade.filled - trade.quantity, trade.filled);
     let (mut days, mut total) = (Vec::<Trade>::new(), Decimal::ZERO);

@@ -1,4 +1,4 @@
-//! PURE: a statement in JSON and in CSV, written row by row.
+//! PURE: exports a statement as JSON or CSV, row by row.
 
 use std::io::{self, Write};
 
@@ -13,7 +13,7 @@ use crate::{
     order_json::format_timestamp,
 };
 
-/// The columns of the table. Programs rely on their positions, so new ones go to the end.
+/// CSV header. Consumers rely on column positions, so add new columns at the end.
 const CSV_COLUMNS: [&str; 19] = [
     "date",
     "time",
@@ -37,7 +37,7 @@ const CSV_COLUMNS: [&str; 19] = [
 ];
 
 impl LedgerEntry {
-    /// The fee of the trade, if the broker tells such fees.
+    /// Returns the trade's fee, if the broker reports fees per trade.
     fn reported_fee(&self) -> Option<Decimal> {
         match self.trade.fee {
             Fee::Reported(fee) => Some(fee),
@@ -45,7 +45,7 @@ impl LedgerEntry {
         }
     }
 
-    /// What is left of what it has won, if that can be said of this trade alone.
+    /// Returns the profit after fees, if the fees can be attributed to this trade.
     fn trade_net_pnl(&self) -> Option<Decimal> {
         self.net_pnl
             .filter(|_| self.trade.fee != Fee::InDailyCharge)
@@ -74,11 +74,11 @@ fn entry_json(entry: &LedgerEntry) -> Value {
     row
 }
 
-/// What was charged for no trade by itself: the broker's word for it, the symbol, and the fee; none, if it is for a trade.
+/// Returns the type, symbol and amount of an account-level charge, or `None` for a per-trade fee.
 fn account_charge(charge: &Charge) -> Option<(&str, Option<&str>, Decimal)> {
     match &charge.reason {
         ChargeKind::Account { kind, symbol } => {
-            // What was taken back has cost nothing.
+            // A reversed charge has an amount of zero.
             let fee = charge.fee.filter(|fee| !fee.is_zero())?;
             Some((kind, symbol.as_deref(), fee))
         }
@@ -87,7 +87,7 @@ fn account_charge(charge: &Charge) -> Option<(&str, Option<&str>, Decimal)> {
 }
 
 impl Statement {
-    /// Writes the trades and what was charged beside them, with the sums.
+    /// Writes the totals, trades and account-level charges as JSON.
     pub(crate) fn write_json(&self, out: &mut impl Write) -> io::Result<()> {
         let totals = self.totals().to_string();
         write!(out, "{},\"trades\":", &totals[..totals.len() - 1])?;
@@ -125,7 +125,7 @@ impl Statement {
         })
     }
 
-    /// Writes a table as in RFC 4180. What was charged for a day stands behind its trades.
+    /// Writes RFC 4180 CSV. A day's charges follow its trades.
     pub(crate) fn write_csv(&self, out: &mut impl Write) -> io::Result<()> {
         write!(out, "{}\r\n", CSV_COLUMNS.join(","))?;
         let mut charges: Vec<&Charge> = self.charges.iter().collect();
@@ -194,7 +194,7 @@ fn write_array(out: &mut impl Write, rows: impl Iterator<Item = Value>) -> io::R
     out.write_all(b"]")
 }
 
-/// None if a term is not known, or the sum overflows.
+/// Sums the terms. Returns `None` if one is unknown or the sum overflows.
 fn sum(mut terms: impl Iterator<Item = Option<Decimal>>) -> Option<Decimal> {
     terms.try_fold(Decimal::ZERO, |sum, term| sum.checked_add(term?))
 }
@@ -219,8 +219,8 @@ fn csv_number(number: Decimal) -> String {
     number.normalize().to_string()
 }
 
-/// A text as a field. A spreadsheet may split it at any common separator, so each part that it would take for a
-/// formula gets an apostrophe in front.
+/// Escapes a CSV field against formula injection. A spreadsheet may split on any common separator,
+/// so every part that looks like a formula gets a leading apostrophe.
 fn csv_field(text: &str) -> String {
     const SEPARATORS: [char; 7] = [',', ';', '|', '\t', '\r', '\n', ' '];
     let mut escaped = String::new();
@@ -282,7 +282,7 @@ mod tests {
                 ..trade.into()
             }
         };
-        // The second one was taken back.
+        // The second charge was reversed.
         let charges = [charge(2), charge(0)];
         let totals = |fee| {
             let body: Value = serde_json::from_str(&render(entry(fee), &charges, false)).unwrap();
@@ -315,7 +315,7 @@ mod tests {
         };
         let table = render(entry, &[], true);
         let line = table.split("\r\n").nth(1).unwrap();
-        // Seven hours later in Greenwich it is another year.
+        // In UTC it is already the next year.
         assert!(
             line.starts_with("2026-12-31,2027-01-01T01:00:00.000Z,ann,AAPL,sell,1,100,100,-5,no,"),
             "{line}"

@@ -1,4 +1,4 @@
-//! PURE: realized profits, first in, first out.
+//! PURE: realized profit and loss, matching lots first in, first out (FIFO).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -10,17 +10,18 @@ use super::{
 };
 use crate::order_types::Side;
 
-/// Shares that were bought, or sold short, together.
+/// Tax lot: shares bought or sold short in one trade.
 struct Lot {
     /// Negative for a short position.
     shares: Decimal,
-    /// The price of one share, or why it is not known.
+    /// Price per share, or the reason why it is unknown.
     price: Result<Decimal, UnknownPnlReason>,
-    /// The fee for one share.
+    /// Fee per share, if known.
     fee: Option<Decimal>,
 }
 
-/// Returns the trades, oldest first, with their profits. `holdings` are in the same order.
+/// Returns the trades, oldest first, with their realized profits. `holdings` must be sorted oldest
+/// first.
 pub(crate) fn compute_entries(mut trades: Vec<Trade>, holdings: &[Holdings]) -> Vec<LedgerEntry> {
     trades.sort_by_key(|trade| trade.at);
     let mut ledger_entries: Vec<LedgerEntry> = trades.into_iter().map(LedgerEntry::from).collect();
@@ -28,7 +29,7 @@ pub(crate) fn compute_entries(mut trades: Vec<Trade>, holdings: &[Holdings]) -> 
     for entry in &mut ledger_entries {
         match entry.trade.instrument.is_tradable() {
             true => (by_symbol.entry(entry.trade.symbol.clone()).or_default()).push(entry),
-            // Exercises and exchange rates are not followed.
+            // Option exercises and exchange rates are not tracked.
             false => entry.unknown_pnl_reason = Some(UnknownPnlReason::Instrument),
         }
     }
@@ -40,7 +41,7 @@ pub(crate) fn compute_entries(mut trades: Vec<Trade>, holdings: &[Holdings]) -> 
     ledger_entries
 }
 
-/// Computes the profits of one symbol.
+/// Computes the realized profits of one symbol's trades.
 fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
     let mut lots = VecDeque::new();
     let mut pending = discrepancies.iter().peekable();
@@ -58,7 +59,7 @@ fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
         let trade = &entry.trade;
         let ahead = pending.peek().filter(|it| it.verified <= index);
         if trade.only_closes && !left.is_zero() {
-            // It closed shares that no trade has opened.
+            // The trade closed shares that no known trade opened.
             let reason = ahead.map_or(UnknownPnlReason::PositionChanged, |it| it.reason);
             oversold_orders.insert(trade.order.clone(), reason);
         } else if !left.is_zero() {
@@ -68,7 +69,7 @@ fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
                 fee: fee_per_share(trade),
             });
         }
-        // The position changed before or after this trade, and nobody knows which.
+        // It is unknown whether the position changed before or after this trade.
         if let Some(discrepancy) = ahead
             && (entry.realized_pnl.is_some() || trade.side == Side::Sell)
         {
@@ -82,8 +83,8 @@ fn match_lots(entries: &mut [&mut LedgerEntry], discrepancies: &[Discrepancy]) {
     }
 }
 
-/// Closes the oldest lots that a trade is against, and sets its profit. Returns the signed quantity
-/// that closed nothing.
+/// Closes the oldest opposite lots and sets the trade's profit. Returns the signed quantity that
+/// closed nothing.
 fn close_lots(entry: &mut LedgerEntry, lots: &mut VecDeque<Lot>) -> Decimal {
     let (price, fee) = (entry.trade.price(), fee_per_share(&entry.trade));
     let mut left = entry.trade.signed_quantity();

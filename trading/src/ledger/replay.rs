@@ -1,4 +1,4 @@
-//! PURE: the trades in the records of the journal.
+//! PURE: extracts trades by replaying journal records.
 
 use std::{collections::HashMap, num::NonZeroU32};
 
@@ -8,13 +8,13 @@ use crate::{
     order::{Execution, NotificationKind, OrderEvent},
 };
 
-/// Replays an account's records in two passes: [`Self::count`] for each, then [`Self::apply`] for
-/// each. So an order is in memory only from its first record to its last.
+/// Two-pass replay of an account's records: call `count` for each, then `apply` for each. An order
+/// is thus in memory only between its first and last record.
 #[derive(Debug, Default)]
 pub(crate) struct JournalReplay {
-    /// Records that are still to come, by the id of an order or of an exit's entry.
+    /// Number of records not yet applied, by entry order id.
     remaining: HashMap<String, u32>,
-    /// Each such order with its exits, and their trades.
+    /// Book and trades of each entry order, with its exits, that is being replayed.
     open: HashMap<String, (OrderBook, Vec<Trade>)>,
     ledger: Ledger,
 }
@@ -26,7 +26,7 @@ impl JournalReplay {
         }
     }
 
-    /// Ignores records that were written after the count.
+    /// Applies a record in the second pass. Records written after the first pass are ignored.
     pub(crate) fn apply(&mut self, record: JournalRecord) {
         let Some(entry) = entry_id(&record).map(str::to_owned) else {
             return;
@@ -56,7 +56,7 @@ impl JournalReplay {
     }
 }
 
-/// None for a record that says nothing about trades.
+/// Returns the id of a record's entry order, or `None` for a record irrelevant to trades.
 fn entry_id(record: &JournalRecord) -> Option<&str> {
     let suffixes = [".profit", ".loss"];
     let entry = suffixes.iter().find_map(|it| record.order.strip_suffix(it));
@@ -97,7 +97,8 @@ fn take_trades(book: &mut OrderBook, record: &JournalRecord, trades: &mut Vec<Tr
     }
 }
 
-/// Applies a broker's correction to the order's last trade, and drops that trade if nothing is left.
+/// Applies a broker's correction to the order's last trade, and drops the trade if no quantity is
+/// left.
 fn apply_correction(trades: &mut Vec<Trade>, correction: Trade) {
     let last = trades
         .iter_mut()

@@ -1,4 +1,4 @@
-//! Tests of the limits.
+//! Tests of the risk limits.
 
 use super::*;
 use crate::order_types::{BracketExits, limit_at, stop_at};
@@ -35,7 +35,7 @@ fn violation_names_limit_and_both_values() {
         ("order_shares = 10", buys(11, None), "order is for 11"),
         ("order_value = 1000", buys(7, None), "worth 1050"),
         ("order_value = 1000", buys(10, Some(101)), "worth 1010"),
-        // Sold at 1 or more: that is 150.
+        // A sell limit of 1 would fill at the market price of 150.
         ("order_value = 1000", sells(10, Some(1)), "worth 1500"),
         ("price_percent = 2.5", buys(1, Some(154)), "154 is 2.67 %"),
         ("price_percent = 2.5", sells(1, Some(146)), "146 is 2.67 %"),
@@ -95,7 +95,7 @@ fn limits_allow_closing_a_position() {
         ..order_request(Side::Sell, 5, None)
     };
     assert!(limits.check(&bracket, CheckKind::Order, &lost(5)).is_err());
-    // That would open one on the other side.
+    // Selling more than is held would open a short position.
     assert!(
         limits
             .check(
@@ -131,7 +131,7 @@ fn missing_data_rejects_orders_that_need_it() {
             .unwrap_err();
         assert!(violation.contains(reason), "{violation}");
     }
-    // The order says it all.
+    // A buy limit order needs no broker data for these limits.
     let limits = limits("order_value = 100\norder_shares = 1");
     assert_eq!(
         limits.required_data(&priced, CheckKind::Order),

@@ -1,4 +1,4 @@
-//! The page to which the broker sends users back after their login.
+//! The OAuth redirect page, to which the broker sends users after login.
 
 use hyper::StatusCode;
 
@@ -6,9 +6,9 @@ use super::OAuth;
 use crate::http::{self, HttpRequest, HttpResponse};
 
 impl OAuth {
-    /// Answers a browser that comes back. Its user sees for whom the login is before it counts: the link may have come
-    /// from somebody else. If it has several accounts, one is asked for. The second value is the account that has a
-    /// login now.
+    /// Handles the OAuth redirect. The user must first confirm which account is being connected,
+    /// since the link may have come from someone else, and choose a broker account if there are
+    /// several. Also returns the name of the account that is now logged in, if any.
     pub(crate) async fn handle_callback(
         &self,
         request: &HttpRequest,
@@ -48,7 +48,7 @@ impl OAuth {
     }
 }
 
-/// Asks which account is meant.
+/// Builds the page on which the user chooses a broker account.
 fn account_choice_page(account: &str, numbers: &[String]) -> HttpResponse {
     let question = format!("Which of your accounts at the broker is {account} to trade?");
     http::choice_page(&question, "number", numbers, "Connect")

@@ -1,4 +1,4 @@
-//! Where the brokers' logins differ.
+//! Broker-specific parts of the OAuth flow.
 
 use super::{LoginError, OAuthAccount};
 use crate::{
@@ -13,11 +13,11 @@ pub(crate) enum Provider {
     Schwab,
 }
 
-/// The result of a login.
+/// Result of redeeming an authorization code.
 pub(super) struct Grant {
-    /// The token to store: an access token at Alpaca, a refresh token at Schwab.
+    /// Token to store: an access token at Alpaca, a refresh token at Schwab.
     pub(super) token: String,
-    /// The numbers of the accounts that it reaches.
+    /// Numbers of the accounts that the token gives access to.
     pub(super) accounts: Result<Vec<String>, BrokerError>,
 }
 
@@ -32,7 +32,8 @@ impl OAuthAccount {
         let page = match self.provider {
             Provider::Schwab => format!("{}/v1/oauth/authorize", self.url),
             Provider::Alpaca(environment) => {
-                // Without `env`, the user is asked for both accounts.
+                // Without `env`, Alpaca asks the user to authorize both the paper and the live
+                // account.
                 query.append_pair("env", environment.name());
                 query.append_pair("scope", alpaca::oauth::SCOPE);
                 alpaca::oauth::authorize_url(&self.url)

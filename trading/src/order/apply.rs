@@ -1,15 +1,15 @@
-//! PURE: how events, and what the broker says, change an order.
+//! PURE: applies events and broker reports to an order.
 
 use super::{
     BrokerStatus, Execution, FillTotals, MAX_IN_FLIGHT_MS, NotificationKind, Order, OrderEvent,
     OrderNotification, OrderReport, OrderState, Predecessor, ReplaceRequest, incremental_cost,
 };
 
-/// Nothing waits longer to be sent, in ms, unless it stops a loss.
+/// Maximum time that a replacement waits to be sent, unless it is a protective stop.
 const MAX_REPLACEMENT_VALIDITY_MS: u64 = 24 * 3_600_000;
 
 impl Order {
-    /// Takes in what happened; says what the user is to be told.
+    /// Applies an event, and returns the resulting notifications.
     pub(crate) fn apply(&mut self, event: &OrderEvent, at: u64) -> Vec<OrderNotification> {
         self.updated_at = at;
         match event {
@@ -26,7 +26,7 @@ impl Order {
             {
                 return self.fail_as(OrderState::Rejected, reason.clone(), at);
             }
-            // An earlier request may have been taken, and be the reason: look for it.
+            // An earlier send may have been accepted and caused this rejection, so keep polling.
             OrderEvent::Rejected(reason) => self.resend_rejection = Some(reason.clone()),
             OrderEvent::Refused(reason) if self.state == OrderState::Queued => {
                 return self.fail_as(OrderState::Refused, reason.clone(), at);
@@ -36,7 +36,7 @@ impl Order {
             {
                 (self.abandoned_at, self.pending_replace) = (at, None);
                 if self.filled >= self.request.quantity {
-                    // Those that it was before have done it.
+                    // The predecessors have filled the whole quantity.
                     self.state = OrderState::Filled;
                     return vec![];
                 }
@@ -104,7 +104,7 @@ impl Order {
             OrderEvent::Corrected(report) => return self.apply_correction(report, at),
             OrderEvent::Unprotected(quantity) => {
                 self.unprotected_notified = true;
-                // Nothing is held any more.
+                // Zero means that the position is closed, so no warning is needed.
                 if !quantity.is_zero() {
                     return vec![self.notification(
                         "unprotected",
@@ -122,7 +122,7 @@ impl Order {
         vec![]
     }
 
-    /// Takes in what the broker says when it is asked; gives what is new.
+    /// Handles a poll that found the order. Returns the event to journal, if anything changed.
     pub(crate) fn on_found(&mut self, report: OrderReport, now: u64) -> Option<OrderEvent> {
         (self.missing_since, self.confirmed_at) = (None, now);
         if self.is_broker_replacement(&report) {
@@ -144,7 +144,7 @@ impl Order {
             return (is_back || self.last_report.as_ref() != Some(&report))
                 .then_some(OrderEvent::Reported(report));
         }
-        // An old answer says that, too, but not for long.
+        // A stale response can also show fewer fills, so accept a correction only once it persists.
         match self.pending_correction {
             Some((since, pending)) if pending == reported => {
                 (now >= since + MAX_IN_FLIGHT_MS).then_some(OrderEvent::Corrected(report))
@@ -156,15 +156,15 @@ impl Order {
         }
     }
 
-    /// Whether the broker has said after this time that it has it, or is done with it.
+    /// Returns whether the order is final, or the broker has confirmed it after time `at`.
     pub(crate) fn is_confirmed_since(&self, at: u64) -> bool {
         self.state.is_final() || self.confirmed_at > at
     }
 
-    /// Takes in that the broker was asked, and does not have it. Gives what follows from that.
+    /// Handles a poll that did not find the order. Returns the event to journal, if any.
     pub(crate) fn on_missing(&mut self, now: u64) -> Option<OrderEvent> {
         if self.resolved_broker_id.is_some() && self.state == OrderState::Unknown {
-            // Whoever has named it has erred.
+            // The manually assigned broker id was wrong.
             return Some(OrderEvent::Ambiguous(vec![]));
         }
         let since = *self.missing_since.get_or_insert(now);
@@ -174,7 +174,7 @@ impl Order {
                     !self.capabilities.has_idempotent_orders || !self.may_be_sent(now);
                 now >= self.sent_at + MAX_IN_FLIGHT_MS && is_given_up
             }
-            // The broker had it, and has forgotten it.
+            // The broker had the order and no longer reports it.
             OrderState::Working => now >= since + MAX_IN_FLIGHT_MS,
             _ => false,
         };
@@ -211,7 +211,7 @@ impl Order {
         }
         let was_final = self.state.is_final() && self.state != OrderState::NotPlaced;
         if after.quantity < before.quantity || was_final && report.status == BrokerStatus::Open {
-            // Something newer is known.
+            // The report is stale.
             return notifications;
         }
         if self.state != OrderState::Working && report.is_open() {
@@ -231,7 +231,8 @@ impl Order {
         notifications
     }
 
-    /// Takes in what the order is for now: somebody has changed it at the broker, or put another one in its place.
+    /// Adopts the quantity and prices from a report, in case the order was modified or replaced at
+    /// the broker.
     fn sync_terms(&mut self, report: &OrderReport) {
         let earlier = self.predecessor_fills().quantity;
         let (quantity, limit, stop) = match (&report.replace_chain, &report.current_terms) {
@@ -256,7 +257,7 @@ impl Order {
             return;
         };
         if pending.quantity == before {
-            // Only other prices were wanted.
+            // The pending replacement changes only prices.
             pending.quantity = terms.quantity;
         }
         let is_done = (pending.kind, pending.quantity) == (terms.kind, earlier + quantity);
@@ -265,7 +266,7 @@ impl Order {
         }
     }
 
-    /// Takes in how far the broker has come with it.
+    /// Applies the status from a report.
     fn apply_status(&mut self, report: &OrderReport, at: u64) -> Vec<OrderNotification> {
         let (mut pending, mut status) = (None, report.status);
         if self.request.oco_stop.is_some()
@@ -273,7 +274,7 @@ impl Order {
             && status == BrokerStatus::Canceled
             && report.legs.iter().any(OrderReport::is_open)
         {
-            // The stop may have ended it: that is not told yet.
+            // The stop may have triggered this cancel, so wait for the stop's report.
             status = BrokerStatus::Open;
         }
         if status != BrokerStatus::Open {
@@ -281,9 +282,9 @@ impl Order {
             self.ended_at = Some(at);
             (self.poll_count, self.needs_poll) = (0, false);
         }
-        // Somebody has put another order in its place already.
+        // The order was already replaced at the broker.
         let pending = pending.filter(|_| status != BrokerStatus::Replaced);
-        // One exit ends the other.
+        // One leg's fill cancels the other.
         let is_closed = self.request.oco_stop.is_some()
             && report
                 .legs
@@ -299,7 +300,8 @@ impl Order {
             BrokerStatus::Rejected => (OrderState::Rejected, false),
         };
         (self.state, self.reason) = (state, None);
-        // An exit that has ended with the other would sell what is not held any more.
+        // Never resend an exit that was canceled with its sibling: it would sell shares no longer
+        // held.
         match pending.filter(|_| state == OrderState::Canceled && !self.cancel_requested && !is_leg)
         {
             Some(terms) => self
@@ -311,7 +313,7 @@ impl Order {
         }
     }
 
-    /// Puts another order in the place of one that the broker has ended.
+    /// Queues the replacement once the broker has canceled the old order.
     fn requeue_as_replacement(
         &mut self,
         terms: &ReplaceRequest,
@@ -327,12 +329,13 @@ impl Order {
             return None;
         }
         if self.request.exits.is_some() && !self.filled.is_zero() {
-            // The exits of that part have ended with it.
+            // The exits for the filled part were canceled with the order.
             let reason = "a part of it was filled before it could be replaced";
             return Some(self.fail(OrderState::Canceled, reason.into(), at));
         }
         self.adopt_terms(terms);
-        // The broker may have taken a weekend to end it, and a position must not stay without its stop.
+        // Restart the deadline, since the cancel may have taken a weekend. A protective stop never
+        // expires.
         let time = terms
             .valid_until
             .saturating_sub(self.replace_requested_at)
@@ -353,10 +356,10 @@ impl Order {
         None
     }
 
-    /// It has ended without being done. If it was to take the place of a stop, a position may be left without one.
+    /// Fails the order. If it was a replacement stop, also warns that the position is unprotected.
     fn fail_as(&mut self, state: OrderState, reason: String, at: u64) -> Vec<OrderNotification> {
         let mut notifications = vec![self.fail(state, reason, at)];
-        // Whatever exits the broker has are watched by themselves.
+        // Exits that exist at the broker are monitored separately.
         let has_no_legs = !self.is_leg
             && self
                 .last_report
@@ -377,7 +380,7 @@ impl Order {
         notifications
     }
 
-    /// Takes in fills that the broker has taken back or priced anew.
+    /// Applies fills that the broker has busted or repriced.
     fn apply_correction(&mut self, report: &OrderReport, at: u64) -> Vec<OrderNotification> {
         let FillTotals { quantity, cost } = self.total_fills(report);
         let corrected = NotificationKind::Corrected(Execution {

@@ -1,5 +1,5 @@
-//! PURE: types of an order: what is wanted of it, the events that can happen to it, and the news
-//! for its user.
+//! PURE: the order's data types: requests, broker reports, journal events, states, actions and
+//! notifications.
 
 use std::ops::Add;
 
@@ -11,7 +11,7 @@ use crate::{
     order_types::{BracketExits, OrderType, Side, TimeInForce},
 };
 
-/// What a user wants.
+/// An order as the user submitted it.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct OrderRequest {
     pub(crate) symbol: String,
@@ -20,30 +20,31 @@ pub(crate) struct OrderRequest {
     #[serde(rename = "holds")]
     pub(crate) time_in_force: TimeInForce,
     pub(crate) quantity: Decimal,
-    /// What closes again the position that it opens.
+    /// Take-profit and stop-loss of a bracket order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) exits: Option<BracketExits>,
-    /// Stops the loss of shares that are held already, while the order itself, a limit, takes their profit: one ends
-    /// the other. Such an order opens nothing, and has no `exits`.
+    /// Stop that forms a one-cancels-other (OCO) pair with this limit order, to close an existing
+    /// position. Such an order opens nothing and has no `exits`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "or_stop")]
     pub(crate) oco_stop: Option<OrderType>,
-    /// Whether it may only close what is held: a sale never sells short, a purchase only buys back. Without a word, a
-    /// sale of what is held closes it only.
+    /// Whether the order may only reduce a position: a sale never goes short, and a purchase only
+    /// covers. If unset, a sale without exits is close-only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) close_only: Option<bool>,
-    /// Later it is not sent any more; in ms since 1970, as all times here.
+    /// Deadline for sending the order. Like all times here, it is in ms since the Unix epoch.
     pub(crate) valid_until: u64,
 }
 
 impl OrderRequest {
-    /// Whether it may open no position. That is the default for a sale without exits.
+    /// Returns whether the order must not open a position. That is the default for a sale without
+    /// exits.
     pub(crate) fn only_closes(&self) -> bool {
         let is_sale = self.side == Side::Sell && self.exits.is_none();
         self.close_only.unwrap_or(is_sale)
     }
 
-    /// One for a day and without anything beside it, which may be sent at any time.
+    /// Creates a plain day order without a send deadline.
     pub(crate) fn new(
         symbol: &str,
         side: Side,
@@ -61,16 +62,16 @@ impl OrderRequest {
     }
 }
 
-/// What a user wants instead.
+/// New terms requested for an existing order.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct ReplaceRequest {
     pub(crate) kind: OrderType,
-    /// In all, with what is filled already.
+    /// Total quantity, including shares already filled.
     pub(crate) quantity: Decimal,
     pub(crate) valid_until: u64,
 }
 
-/// Shares, and what they have cost.
+/// A filled quantity and its total cost.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct FillTotals {
     pub(crate) quantity: Decimal,
@@ -89,7 +90,7 @@ impl Add for FillTotals {
 }
 
 impl OrderReport {
-    /// Whether something may still become of it.
+    /// Returns whether the order can still fill.
     pub(crate) fn is_open(&self) -> bool {
         self.status == BrokerStatus::Open
     }
@@ -102,22 +103,22 @@ impl OrderReport {
     }
 }
 
-/// What an order at the broker says of those that it has replaced, and what it is itself.
+/// Totals of a chain of broker orders that replaced one another, and the last order's prices.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct ReplaceChain {
-    /// What they have filled, and what that has cost: both are in the view's sums.
+    /// Quantity filled by the replaced orders. This and `cost` are included in the report's totals.
     pub(crate) filled: Decimal,
     pub(crate) cost: Decimal,
-    /// Of all together.
+    /// Total quantity of the whole chain.
     pub(crate) quantity: Decimal,
     pub(crate) limit: Option<Decimal>,
     pub(crate) stop: Option<Decimal>,
 }
 
-/// What an order is for, as the broker has it now: a split changes it there, and so does its user.
+/// An order's quantity and prices at the broker, which a split or the user may have changed.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct CurrentTerms {
-    /// With what is filled of it, and without what it has replaced.
+    /// Quantity including the order's own fills, but not those of orders that it replaced.
     pub(crate) quantity: Decimal,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) limit: Option<Decimal>,
@@ -125,67 +126,68 @@ pub(crate) struct CurrentTerms {
     pub(crate) stop: Option<Decimal>,
 }
 
-/// What a broker says of an order.
+/// State of an order as reported by the broker.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct OrderReport {
-    /// The broker's own name for it.
+    /// The broker's order id.
     pub(crate) id: String,
     #[serde(rename = "standing")]
     pub(crate) status: BrokerStatus,
-    /// The broker's own word for that.
+    /// Status in the broker's own wording.
     #[serde(rename = "status")]
     pub(crate) raw_status: String,
     pub(crate) filled: Decimal,
-    /// What the filled part has cost.
+    /// Total cost of the filled shares.
     pub(crate) cost: Decimal,
-    /// The broker's time of the last fill, where it says so.
+    /// Time of the last fill by the broker's clock, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) filled_at: Option<u64>,
-    /// Whether the cost is reckoned from an average, which the broker has rounded: then it says little of a small part.
+    /// Whether `cost` derives from a rounded average price, which is too coarse to price a small
+    /// fill.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "is_average")]
     pub(crate) is_cost_from_average: bool,
-    /// What was filled since the view before, where the broker tells each trade.
+    /// Fills since the previous report, if the broker lists individual executions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "part")]
     pub(crate) new_fills: Option<FillTotals>,
-    /// What it is for, where the broker says so.
+    /// Current quantity and prices, if reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "now")]
     pub(crate) current_terms: Option<CurrentTerms>,
-    /// Set if it has replaced others there.
+    /// Set if this order replaced others and the totals include their fills.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "replaced")]
     pub(crate) replace_chain: Option<Box<ReplaceChain>>,
-    /// The order in whose place it stands, where the broker tells of each by itself: what that one has filled is not in
-    /// these sums.
+    /// The order that this one replaced, if the broker reports the two separately. Its fills are
+    /// not included in this report's totals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "after")]
     pub(crate) predecessor: Option<Box<OrderReport>>,
-    /// Its exits: the one that takes the profit, and the one that stops the loss.
+    /// Reports of the exits, take-profit first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) legs: Vec<OrderReport>,
 }
 
-/// An order at the broker, whoever has made it.
+/// An own or external order in the broker's order list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ListedOrder {
-    /// The name that its maker has given it.
+    /// Client order id, set by the program that placed the order.
     pub(crate) client_id: String,
-    /// The order that it has replaced.
+    /// Broker id of the order that this one replaced.
     pub(crate) replaces: Option<String>,
     pub(crate) symbol: String,
     pub(crate) instrument: Instrument,
-    /// An id shared by orders of which only one can fill, where the broker links them.
+    /// Id shared by orders of which only one can fill, if the broker links them.
     pub(crate) group: Option<String>,
-    /// Whether it trades several instruments at once.
+    /// Whether the order trades several instruments at once.
     pub(crate) is_spread: bool,
-    /// As the broker writes these.
+    /// Side in the broker's own spelling, as are `kind` and `time_in_force`.
     pub(crate) side: String,
     pub(crate) kind: String,
     pub(crate) time_in_force: String,
     pub(crate) quantity: Decimal,
-    /// The money that it is about, if it has no quantity.
+    /// Dollar amount of an order that has no share quantity.
     pub(crate) notional: Option<Decimal>,
     pub(crate) limit: Option<Decimal>,
     pub(crate) stop: Option<Decimal>,
@@ -193,92 +195,92 @@ pub(crate) struct ListedOrder {
 }
 
 impl ListedOrder {
-    /// None for some spreads.
+    /// Parses the side. Returns `None` for some spreads.
     pub(crate) fn known_side(&self) -> Option<Side> {
         Side::from_broker(&self.side)
     }
 }
 
-/// An order at the broker to which something has happened.
+/// Identifies the order that a stream event refers to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamUpdate<'a> {
-    /// The name that its maker has given it.
+    /// Client order id; empty if the event has none.
     pub(crate) client_id: &'a str,
-    /// The broker's own.
     pub(crate) broker_id: &'a str,
 }
 
-/// Whether something may still become of an order.
+/// Order status at the broker, normalized across brokers.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum BrokerStatus {
     #[default]
     Open,
-    /// All of it: a status without the quantity is not enough.
+    /// Completely filled. The reported quantity must confirm the broker's status.
     Filled,
     Canceled,
-    /// Another one is in its place, which the broker does not name.
+    /// Replaced by an order that the broker does not identify.
     Replaced,
     Expired,
     Rejected,
 }
 
-/// Something that happened to an order.
+/// Journaled event in an order's life.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OrderEvent {
     #[serde(rename = "wanted")]
     Submitted(OrderRequest),
-    /// A request is about to leave.
+    /// The order is about to be sent.
     Sending,
     #[serde(rename = "seen")]
     Reported(OrderReport),
-    /// The broker's answer to the request.
+    /// The broker rejected the send request.
     Rejected(String),
-    /// The request has no answer, or none that says whether it was taken.
+    /// The send request got no response, or an inconclusive one.
     Unanswered(String),
-    /// It is certain that the request has not left.
+    /// The send request certainly did not reach the broker.
     Unsent(String),
-    /// The broker has several orders that may be this one.
+    /// Several broker orders could be this one.
     #[serde(rename = "several")]
     Ambiguous(Vec<String>),
-    /// A person has said which order at the broker it is, or that it is none.
+    /// A person identified the broker order, or declared that there is none.
     #[serde(rename = "settled")]
     ManuallyResolved(Option<String>),
-    /// It will never be sent.
+    /// The trader refused to send the order or its replacement.
     Refused(String),
     #[serde(rename = "cancel_wanted")]
     CancelRequested,
-    /// Another order is wanted in its place.
+    /// The user requested a replacement.
     #[serde(rename = "replace_wanted")]
     ReplaceRequested(ReplaceRequest),
-    /// The broker is about to be asked to end it, so that another order can take its place.
+    /// The order is about to be canceled so that its replacement can be sent.
     #[serde(rename = "ending")]
     CancelingForReplace,
-    /// The broker does not have it, and no request is under way.
+    /// The broker does not have the order, and no request is in flight.
     NotPlaced,
-    /// The broker has taken back what it had said of fills.
+    /// The broker has busted or repriced fills that it reported earlier.
     Corrected(OrderReport),
-    /// So many shares are held, and the order that was to stop their loss is gone. With 0 nothing is held any more.
+    /// The stop is gone while this many shares are still held. Zero means that the position is
+    /// closed.
     Unprotected(Decimal),
-    /// The user was told.
+    /// The notification with this id was delivered.
     #[serde(rename = "told")]
     Notified(String),
 }
 
-/// How far an order has come.
+/// Lifecycle state of an order in the trader.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum OrderState {
-    /// It was not sent.
+    /// Not sent yet.
     #[default]
     Queued,
-    /// It was sent, and the broker has not said that it has it.
+    /// Sent, but not yet confirmed by the broker.
     Unknown,
-    /// The broker may have it, under one of several names: only a person can tell.
+    /// Several broker orders could be this one, so a person must resolve it.
     #[serde(rename = "ask_person")]
     NeedsReview,
-    /// The broker has it.
+    /// Open at the broker.
     Working,
     Filled,
     Canceled,
@@ -289,7 +291,7 @@ pub(crate) enum OrderState {
 }
 
 impl OrderState {
-    /// Whether nothing more is expected.
+    /// Returns whether the state is terminal.
     pub(crate) fn is_final(self) -> bool {
         !matches!(
             self,
@@ -298,51 +300,51 @@ impl OrderState {
     }
 }
 
-/// Something that the user is to be told.
+/// Notification to the user about an order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OrderNotification {
-    /// The same whenever it is told.
+    /// Stable id, for deduplication.
     pub(crate) id: String,
     pub(crate) order: String,
     pub(crate) at: u64,
     pub(crate) kind: NotificationKind,
 }
 
-/// So much was traded for so much money, and `filled` in all.
+/// Quantity and cost of a fill, with the order's cumulative quantity in `filled`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Execution {
     pub(crate) quantity: Decimal,
     pub(crate) cost: Decimal,
     pub(crate) filled: Decimal,
-    /// The broker's time, where it says so.
+    /// Time of the fill by the broker's clock, if reported.
     pub(crate) filled_at: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NotificationKind {
     Filled(Execution),
-    /// The same after all; less than before, if the quantity is below 0.
+    /// Adjustment of earlier fills. A negative quantity reduces them.
     Corrected(Execution),
     Failed(String),
-    /// So many shares are held without a stop.
+    /// This many shares are held without a stop.
     Unprotected(Decimal),
 }
 
-/// What is to be done.
+/// Action that the worker performs for an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OrderAction {
     Refuse(&'static str),
-    /// So many shares are held without a stop.
+    /// Check whether this many shares are held without a stop, and warn the user if so.
     CheckUnprotected(Decimal),
-    /// Nothing is left that it could close, and the broker has not ended it.
+    /// Cancel an exit that has nothing left to close, since the broker has not.
     CancelOrphan,
-    /// Does the account hold what the order is to close?
+    /// Check that the account holds the shares that the order closes.
     CheckCover,
     Send,
     Poll,
-    /// A look at one of the orders that it was before.
+    /// Poll the predecessor with this index for late fills.
     PollPredecessor(usize),
-    /// Other prices are wanted of it.
+    /// Change the order's prices in place.
     Modify,
     Cancel,
 }

@@ -1,7 +1,8 @@
-//! PURE: former orders at the broker, in whose place others were put for one order of ours.
+//! PURE: an order's predecessors, the broker orders that were replaced on its behalf.
 //!
-//! Brokers call an order canceled for good, and yet people have seen fills come after that. So such orders are looked
-//! at for a while, and what they have filled counts. So it is with those that the broker itself has replaced.
+//! Brokers treat a cancel as final, yet users have seen fills arrive afterwards. Predecessors are
+//! therefore polled for a while, and their late fills count. This includes orders that the broker
+//! itself replaced.
 
 use std::ops::Add;
 
@@ -12,25 +13,25 @@ use super::{
     OrderReport, OrderState, ReplaceRequest, incremental_cost,
 };
 
-/// So long after its end an order is looked at again, in ms.
+/// Times after an order's end at which it is polled for late fills.
 const LATE_FILL_POLL_DELAYS_MS: [u64; 5] = [1_000, 4_000, 15_000, 45_000, 120_000];
 
 #[derive(Clone, Debug)]
 pub(super) struct Predecessor {
-    /// The last that the broker said of it.
+    /// Last report from the broker.
     pub(super) report: OrderReport,
-    /// For how much it was.
+    /// Quantity for which this broker order was placed.
     pub(super) quantity: Decimal,
     pub(super) ended_at: u64,
-    /// What is not kept: how often it was looked at since then, and whether something has happened to it.
+    /// Number of polls since the order ended. This and `needs_poll` are not persisted.
     pub(super) poll_count: u32,
     needs_poll: bool,
 }
 
-/// When an order is looked at next that ended then and was looked at so often since.
+/// Returns when to poll an ended order next for late fills, or `None` if polling is over.
 pub(super) fn next_late_fill_poll(ended_at: u64, poll_count: u32, now: u64) -> Option<u64> {
     let at = ended_at + LATE_FILL_POLL_DELAYS_MS.get(poll_count as usize)?;
-    // After a restart, nobody knows how often it was looked at.
+    // The poll count is lost on restart, so skip polls that are long overdue.
     (now < at + MAX_IN_FLIGHT_MS).then_some(at)
 }
 
@@ -47,7 +48,7 @@ impl Predecessor {
 }
 
 impl Order {
-    /// What it has filled as another order.
+    /// Returns the total fills of all predecessors.
     pub(super) fn predecessor_fills(&self) -> FillTotals {
         let all = self
             .predecessors
@@ -56,12 +57,12 @@ impl Order {
         all.fold(FillTotals::default(), Add::add)
     }
 
-    /// Which former one is to be looked at, and when.
+    /// Returns the time and index of the next predecessor poll.
     pub(super) fn next_predecessor_poll(&self, now: u64) -> Option<(u64, usize)> {
         let last = self.predecessors.len().checked_sub(1)?;
         let all = self.predecessors.iter().enumerate();
         let next = all.filter_map(|(index, predecessor)| {
-            // Before anything takes its place.
+            // The last predecessor must be polled once before its replacement is sent.
             let is_needed =
                 index == last && self.state == OrderState::Queued && predecessor.poll_count == 0;
             match predecessor.needs_poll {
@@ -78,13 +79,13 @@ impl Order {
         next.min()
     }
 
-    /// Whether a view is that of another order, which the broker has put in its place.
+    /// Returns whether a report is for a new broker order that replaced the current one.
     pub(super) fn is_broker_replacement(&self, report: &OrderReport) -> bool {
         let report = self.last_report.as_ref().zip(report.predecessor.as_ref());
         report.is_some_and(|(report, old)| report.id == old.id)
     }
 
-    /// Takes in that it is another order there, if that is so.
+    /// Makes the current broker order a predecessor if the report shows that it was replaced.
     pub(super) fn apply_broker_replacement(&mut self, report: &OrderReport, at: u64) {
         if self.is_broker_replacement(report)
             && let Some(old) = report.predecessor.as_deref()
@@ -95,7 +96,7 @@ impl Order {
         }
     }
 
-    /// As which order the broker knows a former one.
+    /// Returns a copy of the order as it was at predecessor `index`, for polling.
     pub(crate) fn as_predecessor(&self, index: usize) -> Option<Self> {
         let predecessor = self.predecessors.get(index)?;
         let mut order = self.clone();
@@ -105,7 +106,7 @@ impl Order {
         Some(order)
     }
 
-    /// Takes in that a former one was looked at; says whether there is something new.
+    /// Records a poll of a predecessor. Returns whether the report shows new fills.
     pub(crate) fn record_predecessor_poll(
         &mut self,
         index: usize,
@@ -121,20 +122,21 @@ impl Order {
         })
     }
 
-    /// Those former ones of which a list says that more is filled than is known.
+    /// Returns the listed reports of predecessors that show more fills than are known.
     pub(crate) fn late_filled_predecessors<'a>(
         &self,
         listed: impl Fn(&str) -> Option<&'a OrderReport>,
     ) -> impl Iterator<Item = OrderReport> {
         self.predecessors.iter().filter_map(move |predecessor| {
-            // The list has the order alone, and not what it had replaced.
+            // The list shows only an order's own fills, not those of its replace chain.
             let is_unchained = predecessor.report.replace_chain.is_none();
             let listed = listed(&predecessor.report.id).filter(|_| is_unchained)?;
             (listed.filled > predecessor.report.filled).then(|| listed.clone())
         })
     }
 
-    /// Has a former one looked at at once, if it has this name at the broker.
+    /// Schedules an immediate poll of the predecessor with this broker id. Returns whether there is
+    /// one.
     pub(crate) fn poll_predecessor_now(&mut self, id: &str) -> bool {
         let predecessor = self
             .predecessors
@@ -145,7 +147,7 @@ impl Order {
             .is_some()
     }
 
-    /// Takes in what a former one has filled after its end.
+    /// Applies a predecessor's late fill, and returns the notifications.
     pub(super) fn apply_late_fill(
         &mut self,
         index: usize,
@@ -169,7 +171,7 @@ impl Order {
         });
         let mut notifications = vec![self.notification(&self.fill_key(), at, filled)];
         if self.request.exits.is_some() {
-            // Those of that part have ended with it.
+            // The exits for these shares were canceled with the predecessor.
             let name = format!("unprotected:{}", self.fill_key());
             notifications.push(self.notification(
                 &name,
@@ -181,7 +183,7 @@ impl Order {
         notifications
     }
 
-    /// Less is wanted of what is in its place, if that would be too much.
+    /// Shrinks or completes the current order if a late fill would otherwise overfill it.
     fn reduce_after_late_fill(&mut self) {
         let is_enough = self.filled >= self.request.quantity;
         match self.state {

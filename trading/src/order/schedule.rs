@@ -1,4 +1,4 @@
-//! PURE: the next step for an order, and when it is due.
+//! PURE: schedules an order's next action, with exponential backoff for polls, resends and cancels.
 
 use rust_decimal::Decimal;
 
@@ -6,19 +6,21 @@ use super::{
     BrokerStatus, Order, OrderAction, OrderState, ReplaceRequest, predecessors::next_late_fill_poll,
 };
 
-/// A request may reach the broker this long after it was sent, in ms.
+/// Maximum time that a sent request may take to reach the broker.
 pub(crate) const MAX_IN_FLIGHT_MS: u64 = 70_000;
-/// Of an order that is not there, the broker is asked this long, in ms.
+/// Time for which an order declared not placed is still polled, in case it appears.
 const MISSING_ORDER_SEARCH_MS: u64 = 24 * 3_600_000;
-/// From one look to the next: at first, at most, and for what is not there, in ms.
+/// Minimum and maximum backoff between polls, and the poll interval for an order that the broker
+/// reports as missing.
 const POLL_BACKOFF_MS: (u64, u64, u64) = (200, 10_000, 60_000);
-/// From one request to cancel to the next, in ms.
+/// Initial backoff between cancel requests.
 const CANCEL_RETRY_MS: u64 = 2_000;
-/// So long it holds that an order closes no more than is held, and so soon that is asked again, in ms.
+/// Time for which a passed cover check is valid, and the delay before repeating a failed one.
 const COVER_CHECK_TTL_AND_RETRY_MS: (u64, u64) = (10_000, 1_000);
 
 impl Order {
-    /// What is to be done, and when. `poll` lies between looks at an order that the broker has.
+    /// Returns the next action and its due time. `poll` is the poll interval for a working order,
+    /// in ms.
     pub(crate) fn next_action(
         &self,
         now: u64,
@@ -35,7 +37,7 @@ impl Order {
             .min_by_key(|(at, _)| *at)
     }
 
-    /// The same for the order that it is now.
+    /// Returns the next action for the current broker order, ignoring predecessors.
     pub(crate) fn current_action(
         &self,
         now: u64,
@@ -46,11 +48,11 @@ impl Order {
         let backoff = |attempts: u32| (min_backoff << attempts.min(10)).min(max_backoff);
         let is_late =
             |terms: &ReplaceRequest| now > terms.valid_until && !self.is_canceling_for_replace;
-        // While nothing new may be sent, nothing ends for it.
+        // While sending is halted, do not cancel an order to replace it.
         let should_end = self.cancel_requested || may_send && self.pending_replace.is_some();
         let may_send = may_send && self.may_be_sent(now);
         match self.state {
-            // What it was before may have been filled after all.
+            // Wait until the predecessor has been polled for late fills.
             OrderState::Queued
                 if self
                     .predecessors
@@ -99,7 +101,7 @@ impl Order {
                 Some((self.polled_at + min_backoff, OrderAction::Poll))
             }
             OrderState::Working if should_end => {
-                // Some wait for the exchange to open.
+                // Back off, since some cancels complete only when the market opens.
                 let backoff = (CANCEL_RETRY_MS << (self.poll_count / 2).min(10)).min(slow_poll);
                 Some((self.cancel_sent_at + backoff, self.cancel_or_modify()))
             }
@@ -123,13 +125,13 @@ impl Order {
         }
     }
 
-    /// Since when it has ended at the broker without being filled as a whole there: the rest may still come.
+    /// Returns when the order ended, unless it was completely filled and so cannot get a late fill.
     pub(crate) fn late_fill_possible_since(&self) -> Option<u64> {
         let is_filled = self.last_report.as_ref()?.status == BrokerStatus::Filled;
         self.ended_at.filter(|_| !is_filled)
     }
 
-    /// How the broker is asked for what is wanted in its place.
+    /// Returns the action that carries out a pending cancel or replacement.
     fn cancel_or_modify(&self) -> OrderAction {
         match self.is_modifying() {
             true => OrderAction::Modify,
@@ -137,11 +139,12 @@ impl Order {
         }
     }
 
-    /// Whether the broker is to give it other prices while it stands.
+    /// Returns whether the pending replacement is applied in place rather than by cancel and
+    /// resend.
     pub(crate) fn is_modifying(&self) -> bool {
         let is_modifiable = |terms: &ReplaceRequest| match self.is_standalone() {
             true => self.is_modifiable_in_place(terms) && self.modify_error.is_none(),
-            // The exits of a position cannot be sent anew, and held shares keep their stop.
+            // Exits cannot be resent, and an OCO order must not leave its shares without a stop.
             false => self.is_leg || self.is_modifiable_in_place(terms),
         };
         let pending = self.pending_replace.as_ref();
@@ -154,13 +157,14 @@ impl Order {
         self.is_covered && now < self.cover_checked_at + COVER_CHECK_TTL_AND_RETRY_MS.0
     }
 
-    /// Takes in why the account does not hold enough for an order that only closes, if that is so.
+    /// Records the result of a cover check: `None` if it passed, otherwise the reason.
     pub(crate) fn record_cover_check(&mut self, shortfall: Option<String>, now: u64) {
         (self.cover_checked_at, self.is_covered) = (now, shortfall.is_none());
         self.delay_reason = shortfall;
     }
 
-    /// Whether it is still wanted, not too late, and not too much after what was filled meanwhile.
+    /// Returns whether the order may be sent: it is not canceled, rejected or expired, and late
+    /// fills have not made it too large.
     pub(crate) fn may_be_sent(&self, now: u64) -> bool {
         let is_too_much =
             self.predecessor_fills().quantity + self.quantity() > self.request.quantity;
@@ -168,7 +172,7 @@ impl Order {
         is_needed && self.resend_rejection.is_none() && now <= self.request.valid_until
     }
 
-    /// Takes in that the broker is being asked for something.
+    /// Records that an action is being started, for scheduling the next one.
     pub(crate) fn record_attempt(&mut self, action: OrderAction, now: u64) {
         if matches!(
             action,
@@ -187,12 +191,13 @@ impl Order {
         }
     }
 
-    /// Whether nothing else would end with it.
+    /// Returns whether the order can be canceled without affecting a linked order.
     fn is_standalone(&self) -> bool {
         !self.is_leg && self.request.oco_stop.is_none()
     }
 
-    /// The broker does not change it in place. Exits are asked for again, others are canceled for a new one.
+    /// Records a rejected in-place modification. Linked orders retry it; standalone orders fall
+    /// back to cancel and resend.
     pub(crate) fn on_modify_rejected(&mut self, reason: String) {
         self.modify_error = Some(reason);
         if self.is_standalone() {
@@ -200,12 +205,13 @@ impl Order {
         }
     }
 
-    /// Has the broker asked at once.
+    /// Schedules an immediate poll.
     pub(crate) fn poll_now(&mut self) {
         (self.polled_at, self.poll_count, self.needs_poll) = (0, 0, true);
     }
 
-    /// Since when a stop is missing that was to take the place of another one, and for how many shares.
+    /// If a replacement stop is not at the broker yet, returns since when the position is
+    /// unprotected, and for how many shares.
     pub(crate) fn missing_stop(&self) -> Option<(u64, Decimal)> {
         let is_pending = matches!(self.state, OrderState::Queued | OrderState::Unknown);
         let is_missing = is_pending && self.has_protective_stop() && !self.unprotected_notified;

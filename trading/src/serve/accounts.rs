@@ -1,4 +1,4 @@
-//! Changes of accounts through the API. Each is on the disk before it takes effect.
+//! Account changes requested through the API. Each is persisted before it takes effect.
 
 use std::{fmt::Display, io};
 
@@ -13,12 +13,12 @@ use crate::{
     settings::{Account, SettingsError},
 };
 
-/// The unfinished orders of an account that was disconnected or removed.
+/// Unfinished orders of an account that was disconnected or removed.
 #[derive(Default)]
 pub(super) struct RemainingOrders {
     /// Orders that stay open at the broker.
     open: Vec<Value>,
-    /// The ids of unsent orders, which were canceled.
+    /// Ids of unsent orders, which were canceled.
     canceled: Vec<String>,
 }
 
@@ -52,7 +52,7 @@ impl Supervisor {
             return Err(conflict("no_token_key", message));
         }
         if let Some(running) = self.running.get(name) {
-            // A retry is no conflict.
+            // An identical retry is not a conflict.
             return match running.worker.account == account && !self.is_in_settings(name) {
                 true => self.respond(StatusCode::OK, name),
                 false => Err(conflict("exists", format!("account {name:?} exists"))),
@@ -66,7 +66,7 @@ impl Supervisor {
         logins::delete(&self.settings.data_dir, name).map_err(storage_error)?;
         self.store().save(name, &stored).map_err(storage_error)?;
         if let Err(error) = self.restart_account(name, account).await {
-            // It would fail the next start of the program too.
+            // Remove the stored account, or it would also fail the next startup.
             self.store().remove(name).map_err(storage_error)?;
             return Err(error);
         }
@@ -90,7 +90,7 @@ impl Supervisor {
         self.respond(StatusCode::OK, name)
     }
 
-    /// Deletes the user's login or key. The account stays, with its orders and trades.
+    /// Deletes an account's login or key. The account keeps its orders and trades.
     async fn disconnect(&mut self, name: &str) -> ApiResult {
         let mut account = self.account(name)?.clone();
         self.ensure_not_flattening(name)?;
@@ -106,7 +106,7 @@ impl Supervisor {
             self.store().save(name, &stored).map_err(storage_error)?;
         }
         let remaining = self.retire(name).await.map_err(storage_error)?;
-        // Only now can no renewal write it again.
+        // Delete the login only now that no token refresh can write it again.
         let deleted = match account.uses_oauth() {
             true => logins::disconnect(&self.settings.data_dir, name),
             false => Ok(()),
@@ -130,7 +130,7 @@ impl Supervisor {
         Ok((StatusCode::OK, body))
     }
 
-    /// Stops an account so that nothing it had planned happens if it returns.
+    /// Stops an account and cancels its pending work, so that nothing resumes if it returns.
     pub(super) async fn retire(&mut self, name: &str) -> io::Result<RemainingOrders> {
         self.pending_logins.cancel(name);
         let Some(worker) = self.running.get(name).map(|it| it.worker.clone()) else {
@@ -149,7 +149,7 @@ impl Supervisor {
         canceled.map(|canceled| RemainingOrders { open, canceled })
     }
 
-    /// A flatten that is cut off may leave positions without their stops.
+    /// Fails during a flatten job, since interrupting one may leave positions without their stops.
     pub(super) fn ensure_not_flattening(&self, name: &str) -> Result<(), ApiError> {
         match self
             .running
@@ -212,7 +212,7 @@ fn conflict(code: &'static str, message: impl Into<String>) -> ApiError {
 
 fn invalid_settings(error: SettingsError) -> ApiError {
     bad_request(match error {
-        // The API has no field for a file.
+        // Omit the hint about `_file`, which the API does not offer.
         SettingsError::Missing { name } => format!("{name} is missing"),
         other => other.to_string(),
     })

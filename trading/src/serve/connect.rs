@@ -1,4 +1,4 @@
-//! Builds the client of an account's broker from its settings.
+//! Builds an account's broker client from its settings.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
     settings::{Account, BrokerName, Environment, Secret},
 };
 
-/// The way to an account, with the login of its user if there has to be one.
+/// Builds the broker client, and the OAuth configuration if the account's user logs in.
 pub(crate) fn build_broker(
     client: &HttpClient,
     name: &str,
@@ -28,7 +28,7 @@ pub(crate) fn build_broker(
         secret: account.secret.expose().to_owned(),
     };
     let url = account.url.as_deref();
-    // What was confirmed before there was a choice counts as chosen.
+    // Without a configured number, use the previously confirmed one.
     let number = account.number.clone();
     let number = number.or_else(|| logins::confirmed_account_number(dir, name));
     let (client, rate) = (client.clone(), account.requests_per_minute);

@@ -1,5 +1,5 @@
-//! SIGHUP and `tidings-trader reload`: the settings are read anew and checked as a whole. Accounts come, change
-//! and go, keys and notices change; what is wrong changes nothing.
+//! Settings reload on SIGHUP or `tidings-trader reload`. Accounts, keys and the Discord URL can
+//! change. The file is validated as a whole, and an invalid one changes nothing.
 
 use std::{collections::BTreeSet, io};
 
@@ -15,20 +15,20 @@ use crate::{
     settings::{Account, Settings, SettingsError},
 };
 
-/// What became of a reload that was carried out.
+/// Result of a successful reload.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReloadOutcome {
-    /// Changed settings that the executor goes by now.
+    /// Changed settings that are now in effect.
     applied: Vec<String>,
-    /// Changed settings that need a restart.
+    /// Changed settings that take effect only after a restart.
     needs_restart: Vec<String>,
 }
 
-/// Who asks for a reload, and is told what became of it.
+/// Request for a reload: the channel that receives its result.
 pub(crate) type ReloadRequest = oneshot::Sender<Result<ReloadOutcome, String>>;
 
 impl Api {
-    /// Has the settings read anew.
+    /// Requests a reload and waits for the result.
     pub(crate) async fn reload(&self) -> ApiResult {
         let failed = |status, reason: String| -> ApiError { (status, "not_reloaded", reason) };
         let (reply, reply_rx) = oneshot::channel();
@@ -50,13 +50,14 @@ impl Api {
 }
 
 impl Supervisor {
-    /// Reloads, and tells systemd and the log.
+    /// Reloads the settings, and reports the result to systemd and the log.
     pub(super) async fn reload_and_report(&mut self) -> Result<ReloadOutcome, String> {
-        // With Type=notify-reload systemd pairs signal and answer by this time.
+        // With `Type=notify-reload`, systemd matches the notification to its signal by this
+        // timestamp.
         let began = NotifyState::monotonic_usec_now().ok();
         let states = [Some(NotifyState::Reloading), began];
         let states: Vec<_> = states.into_iter().flatten().collect();
-        // Without systemd, nobody waits for it.
+        // Errors are ignored: the trader may not be running under systemd.
         let _ = sd_notify::notify(&states);
         let outcome = self.apply_settings().await;
         match &outcome {
@@ -79,7 +80,7 @@ impl Supervisor {
         outcome
     }
 
-    /// Applies other settings as far as that is possible without a restart.
+    /// Loads the settings file and applies the changes that need no restart.
     async fn apply_settings(&mut self) -> Result<ReloadOutcome, String> {
         let new = Settings::load(&self.path).map_err(|error| error.to_string())?;
         let (reloaded, accounts) = diff_settings(&self.settings, &new);
@@ -97,7 +98,7 @@ impl Supervisor {
         old.keys = new.keys;
         old.hook_secret = new.hook_secret;
         old.discord_url = new.discord_url;
-        // Where there was none, nothing is encrypted with it.
+        // A first `token_key` can be adopted, since nothing is encrypted yet.
         old.token_key = old.token_key.take().or(new.token_key);
         let mut errors = Vec::new();
         for name in accounts {
@@ -112,7 +113,8 @@ impl Supervisor {
         }
     }
 
-    /// Adds, changes or removes an account of the file. If that fails, the next reload finds it new.
+    /// Adds, changes or removes an account from the settings file. After a failure, the next reload
+    /// treats it as new.
     async fn apply_account(&mut self, name: &str, new: Option<&Account>) -> io::Result<()> {
         let old = self.settings.accounts.remove(name);
         let Some(new) = new else {
@@ -120,7 +122,7 @@ impl Supervisor {
             return retired.and(logins::delete(&self.settings.data_dir, name));
         };
         if old.is_some_and(|old| old.broker != new.broker) {
-            // One broker's token must not go to another.
+            // One broker's token must not be sent to another.
             self.stop_account(name).await;
             logins::delete(&self.settings.data_dir, name)?;
         }
@@ -130,7 +132,7 @@ impl Supervisor {
     }
 }
 
-/// Returns the changed settings, and the names of the changed accounts.
+/// Returns the changed settings and the names of the changed accounts.
 fn diff_settings(old: &Settings, new: &Settings) -> (ReloadOutcome, Vec<String>) {
     let mut change = ReloadOutcome::default();
     let is_first_key = old.token_key.is_none();

@@ -1,4 +1,4 @@
-//! The running accounts: starting and stopping their tasks, and publishing them to the API.
+//! Supervisor of the account workers: starts and stops their tasks, and publishes them to the API.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -29,20 +29,20 @@ use crate::{
 };
 
 pub(super) struct Supervisor {
-    /// The settings file.
+    /// Path of the settings file.
     pub(super) path: PathBuf,
-    /// The settings in force. Their accounts are only those of the file.
+    /// Settings in effect. These include only the accounts defined in the file.
     pub(super) settings: Settings,
     client: HttpClient,
     pub(super) journal: Journal,
-    /// The accounts that may have records in the journal.
+    /// Names of the accounts that may have records in the journal.
     journaled: HashSet<String>,
     pub(super) notifier: Arc<Notifier>,
     pub(super) pending_logins: PendingLogins,
     pub(super) running: BTreeMap<String, RunningAccount>,
-    /// The API state that new requests use.
+    /// API state that new requests use.
     pub(super) api: Reloadable<Api>,
-    /// A task for each account. It ends with an error if the disk has failed.
+    /// One task per account. A task fails if a journal write has failed.
     pub(super) tasks: JoinSet<Result<(), JournalWriteError>>,
 }
 
@@ -50,12 +50,12 @@ pub(super) struct RunningAccount {
     pub(super) worker: Arc<AccountWorker>,
     oauth: Option<OAuthAccount>,
     task: AbortHandle,
-    /// Closed once the task is gone.
+    /// Closed once the task has been dropped.
     stopped: oneshot::Receiver<()>,
 }
 
 impl Supervisor {
-    /// Starts the accounts of the settings and of the store.
+    /// Starts the accounts from the settings file and from the account store.
     pub(super) fn open(
         path: &Path,
         settings: Settings,
@@ -113,7 +113,8 @@ impl Supervisor {
         Ok(house)
     }
 
-    /// Starts an account, after stopping the one with its name. To its orders, that is a restart.
+    /// Starts an account, first stopping any with the same name. Its orders are replayed as after a
+    /// restart.
     pub(super) async fn replace_account(&mut self, name: &str, account: Account) -> io::Result<()> {
         self.stop_account(name).await;
         let mut records = Vec::new();
@@ -148,7 +149,7 @@ impl Supervisor {
                 error = task_worker.run() => error,
                 error = notifier.run(&task_worker) => error,
             };
-            // A closed desk refuses to write, which is no fault of the disk.
+            // A closed worker refuses writes, which is not a disk failure.
             task_worker.is_closed().then_some(()).ok_or(error)
         });
         let running = RunningAccount {
@@ -161,12 +162,13 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Names the user whose orders and trades are on the disk under this name. It outlives the account.
+    /// Returns the path of the file that records which user owns the data stored under an account
+    /// name. The file outlives the account.
     pub(super) fn user_file(&self, name: &str) -> PathBuf {
         self.settings.data_dir.join(format!("user-{name}"))
     }
 
-    /// Once this returns, the account sends nothing and writes nothing.
+    /// Stops an account. Once this returns, it neither sends nor writes anything.
     pub(super) async fn stop_account(&mut self, name: &str) {
         let Some(running) = self.running.remove(name) else {
             return;
@@ -182,7 +184,7 @@ impl Supervisor {
         }
     }
 
-    /// Lets new requests see the current accounts and keys.
+    /// Publishes the current accounts and keys to new API requests.
     pub(super) fn publish(&self) {
         let running = self.running.iter();
         let logins = running.filter_map(|(name, it)| Some((name.clone(), it.oauth.clone()?)));

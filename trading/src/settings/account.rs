@@ -1,4 +1,4 @@
-//! The settings of one account, from the settings file or from the API.
+//! Settings of one account, from the settings file or the API.
 
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
@@ -12,11 +12,11 @@ use super::{
 };
 use crate::limits::RiskLimits;
 
-/// Where brokers send people back to whose program has no address of its own.
+/// OAuth redirect URL for applications without their own.
 const DEFAULT_REDIRECT_URL: &str = "https://127.0.0.1:8182";
 const DEFAULT_PORTFOLIO_SECONDS: u32 = 60;
 
-/// An account as the settings file has it.
+/// An account as written in the settings file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AccountFile {
@@ -42,8 +42,8 @@ pub(super) struct AccountFile {
     limits: RiskLimits,
 }
 
-/// An account as the API takes it. A caller must not make this program read its files or its
-/// environment, so secrets are plain text.
+/// An account as submitted to the API. Secrets are plain strings, so that callers cannot make the
+/// trader read its files or environment.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct AccountRequest {
@@ -67,7 +67,7 @@ pub(crate) struct AccountRequest {
     limits: RiskLimits,
 }
 
-/// The number of an account, with or without quotes.
+/// Broker account number, written as a string or an integer.
 #[derive(Debug, Deserialize)]
 #[serde(untagged, expecting = "the broker's number for an account is a text")]
 enum AccountNumber {
@@ -84,7 +84,7 @@ impl AccountNumber {
     }
 }
 
-/// Which broker.
+/// Supported brokers.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum BrokerName {
@@ -102,26 +102,26 @@ impl BrokerName {
         }
     }
 
-    /// How many requests it takes in a minute.
+    /// Returns the broker's default rate limit, in requests per minute.
     fn default_requests_per_minute(self) -> NonZeroU32 {
         let default_rate = match self {
             Self::Alpaca => 200,
             Self::Schwab => 120,
-            // What its gateway takes: ten a second.
+            // The Client Portal gateway allows ten per second.
             Self::Ibkr => 600,
         };
         NonZeroU32::new(default_rate).expect("it is above 0")
     }
 }
 
-/// Whose money.
+/// Whether an account trades simulated or real money.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Environment {
-    /// Nobody's.
+    /// Simulated money.
     #[default]
     Paper,
-    /// The user's.
+    /// Real money.
     Live,
 }
 
@@ -136,47 +136,47 @@ impl Environment {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Account {
-    /// Whom the gateway tells.
+    /// Gateway user who receives the account's notifications.
     pub(crate) user: String,
     pub(crate) broker: BrokerName,
     pub(crate) environment: Environment,
     pub(crate) url: Option<String>,
     pub(crate) key: Secret,
     pub(crate) secret: Secret,
-    /// Whether its user logs in at Alpaca.
+    /// Whether the user logs in at Alpaca with OAuth.
     pub(crate) oauth: bool,
-    /// Whether its key was deleted.
+    /// Whether the account's key was deleted.
     pub(crate) is_disconnected: bool,
-    /// For a login of the program's own at Interactive Brokers: the name of the key, the user's name there, and
-    /// the address that requests come from.
+    /// Key id, username and source IP address for OAuth at Interactive Brokers.
     pub(crate) ibkr_identity: (String, String, String),
-    /// Where the broker sends a user back to who has logged in.
+    /// OAuth redirect URL.
     pub(crate) redirect: String,
-    /// The broker's number for the account, where a login has several.
+    /// Broker account number, for a login with several accounts.
     pub(crate) number: Option<String>,
-    /// What the broker allows the account.
+    /// Rate limit for requests to the broker.
     pub(crate) requests_per_minute: NonZeroU32,
-    /// How often its user is shown what it holds, though nothing was traded.
+    /// Interval between portfolio updates when nothing is traded.
     pub(crate) portfolio_interval: Duration,
-    /// What it forbids its own orders.
+    /// Pre-trade risk limits.
     pub(crate) limits: RiskLimits,
 }
 
 impl Account {
-    /// Whether its user logs in at the broker. Then the key and the secret are the application's.
+    /// Returns whether the user logs in with OAuth. If so, `key` and `secret` are the
+    /// application's.
     pub(crate) fn uses_oauth(&self) -> bool {
         self.oauth || self.broker == BrokerName::Schwab
     }
 }
 
 impl AccountRequest {
-    /// A disconnected account needs no key.
+    /// Validates the request. A disconnected account needs no key.
     pub(crate) fn resolve(
         self,
         name: &str,
         is_disconnected: bool,
     ) -> Result<Account, SettingsError> {
-        // People paste them with white space.
+        // Pasted secrets often include whitespace.
         let secret = |text: Option<String>| text.map(|it| SecretSource::Text(it.trim().into()));
         let file = AccountFile {
             user: self.user,
@@ -202,7 +202,7 @@ impl AccountRequest {
 }
 
 impl AccountFile {
-    /// Reads the secrets, and checks everything.
+    /// Reads the secrets and validates the account.
     pub(super) fn resolve(
         self,
         name: &str,
@@ -235,7 +235,7 @@ impl AccountFile {
             let name = name.to_owned();
             return Err(SettingsError::InvalidLimit { name, why: reason });
         }
-        // At the gateway of Interactive Brokers, a person has logged in.
+        // Interactive Brokers needs no key when a person logs in at its gateway.
         let needs_key = self.broker != BrokerName::Ibkr && !is_disconnected;
         let secret = |name, text, path| match optional_secret(&field(name), text, path)? {
             None if needs_key => Err(SettingsError::Missing { name: field(name) }),
@@ -272,7 +272,7 @@ impl AccountFile {
     }
 }
 
-/// Where the API of a broker begins.
+/// Validates and normalizes a broker's base URL.
 fn normalize_api_url(
     url: &str,
     broker: BrokerName,
@@ -280,7 +280,7 @@ fn normalize_api_url(
 ) -> Result<String, SettingsError> {
     validate_url(url, || format!("accounts.{account}"))?;
     let url = url.trim_end_matches('/');
-    // Its own documentation has the version in it.
+    // Alpaca's documentation includes the version in the base URL.
     let version = if broker == BrokerName::Alpaca {
         "/v2"
     } else {

@@ -1,4 +1,4 @@
-//! API keys of programs, and what each key allows.
+//! The trader's API keys and their scopes.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -11,27 +11,28 @@ use super::{
     secret::{Secret, SecretSource, required_secret},
 };
 
-/// Fewer characters could be guessed.
+/// Minimum length of a key; shorter ones could be guessed.
 pub(super) const MIN_KEY_LEN: usize = 32;
 
-/// Something that a key may allow.
+/// Permission that can be granted to an API key.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Scope {
-    /// Looking at accounts, orders and figures.
+    /// Read accounts, orders and metrics.
     Read,
-    /// Placing, replacing and ending orders.
+    /// Place, replace and cancel orders, and flatten accounts.
     Trade,
-    /// Halting, and going on.
+    /// Halt and resume trading.
     Halt,
-    /// Beginning and ending logins at brokers.
+    /// Start and finish broker logins.
     Login,
-    /// Adding, changing, disconnecting and removing accounts.
+    /// Add, change, disconnect and remove accounts.
     Accounts,
 }
 
 impl Scope {
-    /// What a request needs below `/api/v1`; none, if it is for the `api_key` alone.
+    /// Returns the scope required for a route below `/api/v1`, or `None` if only the main `api_key`
+    /// may use it.
     pub(crate) fn required_for(method: &Method, path: &[&str]) -> Option<Self> {
         match path {
             _ if *method == Method::GET => Some(Self::Read),
@@ -54,7 +55,7 @@ impl Scope {
     }
 }
 
-/// A further key, as it is written.
+/// A scoped key as written in the settings file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table with key and scopes")]
 pub(super) struct KeyFile {
@@ -63,21 +64,21 @@ pub(super) struct KeyFile {
     scopes: Vec<Scope>,
 }
 
-/// Who may ask.
+/// All API keys that the trader accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiKeys {
-    /// It opens everything.
+    /// The `api_key`, which allows everything.
     main: Secret,
     scoped: Vec<(Secret, Vec<Scope>)>,
 }
 
-/// Whether a request is let in.
+/// Result of checking a request's API key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Authorization {
     Granted,
-    /// The key is another one's, or none.
+    /// The key is missing or unknown.
     UnknownKey,
-    /// The key is known, and not for this.
+    /// The key is valid but lacks the required scope.
     MissingScope,
 }
 
@@ -98,9 +99,9 @@ impl ApiKeys {
         Ok(Self { main, scoped })
     }
 
-    /// Whether a key opens what needs this scope, or else the `api_key`.
+    /// Checks `key` against the required scope. `None` requires the main key.
     pub(crate) fn authorize(&self, key: &str, required: Option<Scope>) -> Authorization {
-        // Each is compared to its end, so that the time tells nothing.
+        // Compare all keys in constant time, to avoid a timing side channel.
         let is_match = |known: &Secret| bool::from(known.expose().as_bytes().ct_eq(key.as_bytes()));
         let mut found = match is_match(&self.main) {
             true => Authorization::Granted,
@@ -155,7 +156,7 @@ mod tests {
             authorize("button", Method::GET, &orders),
             Authorization::MissingScope
         );
-        // What nobody has thought of is for the first key alone.
+        // Routes without a scope are for the main key only.
         for key in ["screen", "button"] {
             assert_eq!(
                 authorize(key, Method::POST, &["reload"]),

@@ -1,4 +1,4 @@
-//! Secrets in the settings: as they are written, in files of their own, or in the environment.
+//! Secrets in the settings, given inline, in a file or in an environment variable.
 
 use std::{
     env, fmt,
@@ -15,7 +15,7 @@ use tidings_base::{
 use super::SettingsError;
 use crate::log;
 
-/// A text that is shown nowhere.
+/// String that is redacted in `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Secret(String);
 
@@ -36,7 +36,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A secret as it is written, or the variable of the environment that has it.
+/// An inline secret, or the name of the environment variable that holds it.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "a secret is a text, or { env = \"VARIABLE\" }")]
 pub(super) enum SecretSource {
@@ -50,7 +50,7 @@ impl fmt::Debug for SecretSource {
     }
 }
 
-/// The secret that is set, if any is.
+/// Resolves a secret that may be unset.
 pub(super) fn optional_secret(
     name: &str,
     text: Option<SecretSource>,
@@ -62,7 +62,7 @@ pub(super) fn optional_secret(
     }
 }
 
-/// The secret that is set, in the one way or the other.
+/// Resolves a secret from exactly one of its inline and file settings.
 pub(super) fn required_secret(
     name: &str,
     text: Option<SecretSource>,
@@ -111,7 +111,7 @@ fn read(
     Ok(Secret(secret))
 }
 
-/// Refuses a setting, or warns of it.
+/// Turns a finding about unexpanded shell syntax into an error or a warning.
 pub(super) fn check_shell_syntax(
     name: &str,
     finding: Option<Finding>,
@@ -133,15 +133,16 @@ fn warn(name: &str, message: &str) {
     log::write(format_args!("warning: {name}: {message}"));
 }
 
-/// The name of a variable, unless it may be the secret itself.
+/// Returns a variable name for display, or `***` if it looks like a secret itself.
 fn redact_variable(variable: String) -> String {
     let is_name =
         variable.len() < 16 || variable.contains('_') && variable == variable.to_uppercase();
     if is_name { variable } else { "***".into() }
 }
 
-/// The file of a secret: systemd puts what LoadCredential= names into a folder of its own. For commands that
-/// somebody types there is none, so they take it from where systemd has it.
+/// Resolves the path of a secret file. Under systemd, `LoadCredential=` files are in
+/// `$CREDENTIALS_DIRECTORY`. Interactive commands lack that directory and fall back to
+/// `/etc/credstore`.
 fn credential_path(path: &Path) -> PathBuf {
     if let Some(dir) = env::var_os("CREDENTIALS_DIRECTORY") {
         return Path::new(&dir).join(path);

@@ -1,4 +1,4 @@
-//! Tests of the settings: what is taken, and what is refused and why.
+//! Tests of settings parsing and its error messages.
 
 use std::fs;
 
@@ -36,7 +36,7 @@ fn defaults_to_paper_and_redacts_secrets() {
 
 #[test]
 fn secret_can_come_from_environment() {
-    // Cargo sets it for tests.
+    // Cargo sets this variable for tests.
     let settings = parse(&VALID_SETTINGS.replace("'key'", "{ env = 'CARGO_PKG_NAME' }")).unwrap();
     assert_eq!(settings.accounts["ann"].key.expose(), "tidings-trader");
     let missing =

@@ -1,7 +1,7 @@
-//! Socketioxide as an application would set it up, on hyper and a tokio runtime with its default
-//! worker threads. Takes the same requests as the Socket.IO peer, but authenticates nobody.
+//! Socketioxide benchmark server, set up as an application would: on hyper, with tokio's default
+//! worker threads. Accepts the same requests as the Socket.IO peer, but does not authenticate.
 //!
-//! Prints `{"port", "version"}` once it serves. Errors end it: it is for measuring only.
+//! Prints `{"port", "version"}` once it listens. Exits on any error: it is only for benchmarks.
 
 use std::{convert::Infallible, error::Error, net::Ipv4Addr};
 
@@ -19,10 +19,10 @@ use tokio::net::TcpSocket;
 
 const ROOM: &str = "bench";
 const BACKLOG: u32 = 4096;
-/// The release that `Cargo.lock` pins.
+/// Socketioxide version pinned in `Cargo.lock`.
 const VERSION: &str = "0.18.9";
 
-/// The body of an emit, as the other servers take it.
+/// Body of an emit request, in the same format as for the other servers.
 #[derive(Deserialize)]
 struct Emit {
     room: String,
@@ -47,14 +47,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;
         let app = TowerToHyperService::new(app.clone());
-        // HTTP until it ends or becomes a WebSocket.
+        // Serve HTTP until the connection closes or is upgraded.
         let serving = http1::Builder::new().serve_connection(TokioIo::new(stream), app);
         tokio::spawn(serving.with_upgrades());
     }
 }
 
-/// A middleware, as it is over before the client is told that it is connected and subscribes. The
-/// connect handler itself is spawned, and loses the events of a client that is faster.
+/// Registers the subscribe handler. This is a middleware because middlewares finish before the
+/// CONNECT reply is sent. A connect handler is spawned instead, and would miss the events of a fast
+/// client.
 async fn on_connect(socket: SocketRef) -> Result<(), Infallible> {
     socket.on(
         "subscribe:bench",
@@ -68,7 +69,7 @@ async fn on_connect(socket: SocketRef) -> Result<(), Infallible> {
 }
 
 async fn emit(State(io): State<SocketIo>, Json(emit): Json<Emit>) -> (StatusCode, Json<Value>) {
-    // It fails when a client's queue is full; the load generator then misses the event.
+    // Fails when a client's queue is full; the load generator then reports the event as missing.
     io.to(emit.room).emit(emit.event, &emit.data).await.ok();
     (StatusCode::ACCEPTED, Json(json!({})))
 }

@@ -1,4 +1,5 @@
-//! A simulated client as others write it: it keeps the last offset, and trusts what it is told.
+//! A simulated Socket.IO client. Like the real ones, it remembers only its last offset and trusts
+//! the server.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,12 +9,13 @@ use super::oracle::Oracle;
 use crate::slots::{Cursor, Position, Room, SlotNo};
 use tidings_bounds::sim::SimRng;
 
-/// What a client returns; without a cursor it is none of ours.
+/// The offset that a client presents when it reconnects. Without a cursor it is an arbitrary string
+/// that the server did not issue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Offset {
     pub(super) text: Bytes,
     pub(super) cursor: Option<Cursor>,
-    /// Where the socket's record was written last when this was sent.
+    /// Position of the last write of the socket's record when this offset was sent.
     pub(super) record_position: Position,
 }
 
@@ -27,7 +29,7 @@ impl Offset {
     }
 }
 
-/// What travels to the client, in order, until the connection breaks.
+/// A frame sent to the client. Frames arrive in order until the connection breaks.
 #[derive(Debug)]
 pub(super) enum Frame {
     Connect {
@@ -35,7 +37,7 @@ pub(super) enum Frame {
         recovered: Option<BTreeMap<Room, Position>>,
         quorum_committed: bool,
     },
-    /// A room was joined, and whether that is kept.
+    /// Acknowledges a join.
     Joined {
         room: Room,
         start: Position,
@@ -48,46 +50,49 @@ pub(super) enum Frame {
     Event {
         room: Room,
         slot: SlotNo,
-        /// Where the membership began: names it.
+        /// Position at which the client joined the room, which identifies the membership.
         start: Position,
         position: Position,
         offset: Offset,
     },
 }
 
-/// What the client has processed: by room, in which membership and up to where.
+/// For each room, the position at which the client joined and the last position that it has
+/// processed.
 type ProcessedPositions = BTreeMap<Room, (Position, Position)>;
 
 #[derive(Default)]
 pub(super) struct Client {
     pub(super) pid: Option<Bytes>,
-    /// Outlives the pid that it came with.
+    /// The last offset received. Survives a change of pid.
     pub(super) offset: Option<Offset>,
-    /// On its way.
+    /// Frames that were sent and are not processed yet.
     pub(super) inbox: VecDeque<Frame>,
-    /// Host, boot and connection that it uses, if any.
+    /// Host, boot and connection number of the current connection.
     pub(super) connection: Option<(usize, u64, u64)>,
-    /// The rooms it was told it is in, and where it came in.
+    /// Rooms that the server confirmed, each with its join position.
     pub(super) rooms: BTreeMap<Room, Position>,
-    /// Requests without an answer yet.
+    /// Number of unacknowledged joins and leaves.
     pub(super) pending_requests: usize,
-    /// Which rooms it is in is for the server to say: something went unanswered, or was not kept.
+    /// Whether the server may legitimately restore different rooms, because a change was
+    /// unacknowledged or not quorum-committed.
     pub(super) rooms_uncertain: bool,
     pub(super) is_connected: bool,
-    /// Its home was turned away, though it had not come back elsewhere.
+    /// Whether the connection lost its record although the client had not reconnected elsewhere.
     pub(super) is_forked: bool,
-    /// Its offset came after all that it was told it is in, and names the write of that.
+    /// Whether the offset was received after all confirmed room changes, and so names the write
+    /// that recorded them.
     offset_matches_rooms: bool,
-    /// Memberships that it left. It may be in them again where that is not known, on a side of a
-    /// partition that keeps nothing or as that side's change was lost; then they promise nothing.
+    /// Memberships that the client has left. A minority partition or a lost change may restore
+    /// them, in which case their events are not checked.
     pub(super) left_rooms: BTreeSet<(Room, Position)>,
     processed: ProcessedPositions,
-    /// What had been processed at each offset since it came back.
+    /// Each offset since the last reconnect, with what had been processed at that point.
     checkpoints: Vec<(Option<Offset>, ProcessedPositions)>,
 }
 
 impl Client {
-    /// Processes the next frame; none if there is none.
+    /// Processes the next frame. Returns false if the inbox is empty.
     pub(super) fn process_next_frame(&mut self, oracles: &[Oracle]) -> Result<bool, String> {
         let Some(frame) = self.inbox.pop_front() else {
             return Ok(false);
@@ -164,7 +169,8 @@ impl Client {
         if self.pid.as_ref() != Some(&pid) {
             return Err("a recovery changes the pid".into());
         }
-        // A side that keeps nothing may lack what another kept; at the heal the client is told.
+        // A side without a quorum may lack changes of the other side. The client finds out when the
+        // partition heals.
         if quorum_committed && !self.rooms_uncertain && self.rooms != rooms {
             return Err(format!(
                 "10: {pid:?} is in {:?}, restored is {rooms:?}",
@@ -223,7 +229,7 @@ impl Client {
         Ok(())
     }
 
-    /// Up to where it has everything of a room.
+    /// Returns the position up to which the client has all events of a room.
     pub(super) fn received_up_to(&self, room: &Room, start: Position) -> Position {
         match self.processed.get(room) {
             Some((known, seen)) if *known == start => start.max(*seen),
@@ -231,8 +237,9 @@ impl Client {
         }
     }
 
-    /// An event that is nothing but its name arrives, before the connection is closed. No handler
-    /// can leave an earlier offset.
+    /// Receives an event that consists only of its name, just before the connection closes. The
+    /// client takes the name as its offset, and no failing handler can leave an earlier one in
+    /// place.
     pub(super) fn receive_invalid_offset(&mut self, text: Bytes) {
         self.offset = Some(Offset {
             text,
@@ -243,7 +250,7 @@ impl Client {
         self.offset_matches_rooms = false;
     }
 
-    /// The connection breaks; what was on its way is lost.
+    /// Breaks the connection and drops the frames in flight.
     pub(super) fn disconnect(&mut self) {
         self.inbox.clear();
         self.connection = None;
@@ -253,8 +260,8 @@ impl Client {
         self.pending_requests = 0;
     }
 
-    /// It comes back, with the offset that it has. Now and then a handler threw, and that is one of
-    /// an earlier event; but never earlier than what it came with the last time.
+    /// Returns the offset to reconnect with. Sometimes it is that of an earlier event, as if a
+    /// handler had thrown, but never earlier than the offset of the previous reconnect.
     pub(super) fn reconnect_offset(&mut self, rng: &mut SimRng) -> Option<Offset> {
         if !self.checkpoints.is_empty() && rng.percent(10) {
             let at = rng.below(self.checkpoints.len() as u64) as usize;
@@ -262,7 +269,7 @@ impl Client {
             self.offset_matches_rooms = false;
         }
         if rng.percent(2) {
-            // An event from elsewhere ended in a string, and the client took that for an offset.
+            // An unrelated event ended in a string, which the client mistook for an offset.
             self.offset_matches_rooms = false;
             self.offset = Some(Offset {
                 text: Bytes::from(format!("broken{}", rng.next())),

@@ -1,4 +1,4 @@
-//! A simulated disk: a process or a machine that dies can lose the newest part of it.
+//! A simulated disk that can lose its newest writes when the process or the machine crashes.
 
 use crate::slots::rows::{CorruptRowError, PromiseTable, RowChanges, memory::MemoryRows};
 use crate::slots::{EpochAssignment, EpochId, LogWrite, Membership, SlotNo, StoredSlot};
@@ -6,20 +6,20 @@ use tidings_bounds::sim::SimRng;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SimDisk {
-    /// What a power cut leaves of the logs.
+    /// Log rows that survive a power loss.
     durable_rows: MemoryRows,
-    /// Writes since, in order.
+    /// Later write batches, in order.
     batches: Vec<(SlotNo, Vec<LogWrite>)>,
-    /// The number of the first of those.
+    /// Number of the first batch in `batches`.
     first_batch_no: u64,
-    /// Up to which number they were flushed: a killed process cannot lose them.
+    /// Number up to which batches are flushed and survive a killed process.
     flushed_up_to: u64,
-    /// Written through.
+    /// Fsynced promise and assignment of each slot.
     pub(super) promises: Vec<(EpochId, Option<EpochAssignment>)>,
-    /// On their way there, in order.
+    /// Promises whose fsync is in flight, in order.
     pub(super) pending_syncs: Vec<(u64, SlotNo, EpochId, Option<EpochAssignment>)>,
     pub(super) membership: Membership,
-    /// Memberships on their way, numbered along with `syncing`.
+    /// Memberships whose fsync is in flight, numbered in one sequence with `pending_syncs`.
     pub(super) pending_memberships: Vec<(u64, Membership)>,
 }
 
@@ -31,7 +31,7 @@ impl SimDisk {
         }
     }
 
-    /// Takes writes; returns up to which number a flush must reach to include them.
+    /// Queues a batch. Returns the number that a flush must reach to include it.
     pub(super) fn write(&mut self, slot: SlotNo, writes: Vec<LogWrite>) -> u64 {
         self.batches.push((slot, writes));
         self.first_batch_no + self.batches.len() as u64
@@ -45,7 +45,7 @@ impl SimDisk {
         self.flushed_up_to = self.first_batch_no + self.batches.len() as u64;
     }
 
-    /// What was on its way up to a number is written through.
+    /// Completes the pending fsyncs up to a number.
     pub(super) fn sync(&mut self, up_to: u64) {
         let synced = self.pending_memberships.extract_if(.., |it| it.0 <= up_to);
         if let Some((_, membership)) = synced.last() {
@@ -60,7 +60,7 @@ impl SimDisk {
         }
     }
 
-    /// The operating system wrote out what was flushed.
+    /// Simulates the operating system writing flushed batches to stable storage.
     pub(super) fn write_back(&mut self) {
         let flushed = (self.flushed_up_to - self.first_batch_no) as usize;
         let mut changes = RowChanges::default();
@@ -81,7 +81,7 @@ impl SimDisk {
         self.batches.truncate(keep as usize);
         self.flushed_up_to = self.first_batch_no + keep;
         self.write_back();
-        // Writes through that were under way may have come to pass.
+        // Fsyncs that were in flight may have completed.
         let keep = rng.below(self.pending_syncs.len() as u64 + 1) as usize;
         if let Some((first_lost, ..)) = self.pending_syncs.get(keep) {
             self.pending_memberships.retain(|it| it.0 < *first_lost);
@@ -104,7 +104,7 @@ impl SimDisk {
         self.crash_keeping(keep, rng);
     }
 
-    /// Power is cut, and all is lost that can be.
+    /// Simulates a power loss that drops everything that is not durable.
     pub(super) fn lose_unsynced(&mut self) {
         self.batches.clear();
         self.flushed_up_to = self.first_batch_no;
@@ -112,7 +112,7 @@ impl SimDisk {
         self.pending_memberships.clear();
     }
 
-    /// What a start finds.
+    /// Returns the state that a restarting node finds.
     pub(super) fn load(&self) -> Result<Vec<StoredSlot>, CorruptRowError> {
         assert!(self.batches.is_empty(), "a start finds a machine at rest");
         let mut table = PromiseTable::default();

@@ -1,6 +1,6 @@
-//! Worlds with automatic membership, and the mutants of its rules.
+//! Simulation tests with automatic membership, including mutation tests of its rules.
 //!
-//! Besides all other failures, nodes join with empty disks, drain, are destroyed and replaced,
+//! In addition to all other faults, nodes join with empty disks, drain, are destroyed and replaced,
 //! return after their removal, are cloned, and are forgotten. Links also fail in one direction.
 
 use super::scenarios::assert_rule_required;
@@ -29,7 +29,7 @@ fn invariants_hold_under_membership_changes() {
     }
 }
 
-/// A backend emits at a node that is cut off, while the room's only client is on the other side.
+/// A backend emits at an isolated node while the room's only client is on the other side.
 fn emit_in_minority_partition(seed: u64, rules: Rules) -> Result<(), String> {
     let mut world = World::elastic_scenario(seed, 3, 3, rules)?;
     world.connect_and_join(1)?;
@@ -38,7 +38,7 @@ fn emit_in_minority_partition(seed: u64, rules: Rules) -> Result<(), String> {
     world.emit_named(2, "answered, and lost")?;
     world.run_for(500)?;
     if seed.is_multiple_of(2) {
-        // The duty to report it survives a restart.
+        // The duty to report the loss survives a restart.
         world.kill_node(2);
         world.start_node(2)?;
     } else {
@@ -60,8 +60,8 @@ fn loss_in_partition_is_reported() {
     }
 }
 
-/// The larger side's owner dies as the partition heals, so the node that was cut off sees a quorum
-/// while its own claim is the only one.
+/// The majority side's owner dies as the partition heals, so the isolated node sees a quorum while
+/// its own claim is the only one.
 #[test]
 fn owner_without_quorum_confirms_nothing() {
     assert_rule_required(Rule::ConfirmOnlyWithQuorum, |seed, rules| {
@@ -84,8 +84,8 @@ fn owner_without_quorum_confirms_nothing() {
     });
 }
 
-/// The owner appends an event just after it is cut off, while it still takes its epoch for kept. It
-/// accepts the retry in its next epoch, and the room gets no other event.
+/// The owner appends an event just after it is isolated, while it still considers its epoch
+/// quorum-committed. It accepts the retry in its next epoch, and the room gets no other event.
 #[test]
 fn loss_at_start_of_partition_is_reported() {
     assert_rule_required(Rule::TrackRetried, |seed, rules| {
@@ -111,7 +111,7 @@ fn roster_changes_by_one_voter_at_a_time() {
     });
 }
 
-/// Two nodes join that are never asked to hold the slot, and the third voter has missed its reign.
+/// Two nodes join that never hold the slot, and the third voter has missed the slot's assignment.
 #[test]
 fn assignments_are_transferred_on_roster_change() {
     assert_rule_required(Rule::TransferAssignments, |seed, rules| {
@@ -125,7 +125,7 @@ fn assignments_are_transferred_on_roster_change() {
     });
 }
 
-/// Each side of a partition would like to remove the other.
+/// Each side of a partition tries to remove the other.
 #[test]
 fn roster_change_requires_majority() {
     assert_rule_required(Rule::RosterMajority, |seed, rules| {
@@ -137,7 +137,7 @@ fn roster_change_requires_majority() {
     });
 }
 
-/// A proposer learns that the next roster is agreed, and dies before anyone else does.
+/// A proposer learns that the next roster is agreed, and dies before any other node does.
 #[test]
 fn accepted_roster_is_proposed_again() {
     assert_rule_required(Rule::ReproposeAcceptedRoster, |seed, rules| {
@@ -183,7 +183,7 @@ fn is_roster_message(message: &SlotMessage) -> bool {
     )
 }
 
-/// A node misses two promotions, and takes itself and one other for a majority.
+/// A node misses two promotions, and mistakes itself and one other node for a majority.
 #[test]
 fn promises_under_another_roster_do_not_count() {
     assert_rule_required(Rule::FenceSeal, |seed, rules| {
@@ -198,7 +198,8 @@ fn promises_under_another_roster_do_not_count() {
     });
 }
 
-/// Two promotions happen between an opener's promises and its reign.
+/// Two promotions happen after an opener has collected its promises and before its assignment is
+/// stored.
 #[test]
 fn assignment_is_not_stored_across_roster_change() {
     assert_rule_required(Rule::FenceInstall, |seed, rules| {
@@ -228,8 +229,8 @@ fn assignment_is_not_stored_across_roster_change() {
     });
 }
 
-/// Only its opener stores a reign with a high epoch. The one other node that promised that epoch
-/// agrees to two promotions, and is never asked about the slot again.
+/// Only the opener stores an assignment with a high epoch. The one other node that promised that
+/// epoch agrees to two promotions, and is never asked about the slot again.
 #[test]
 fn epochs_start_above_roster_epoch_floor() {
     assert_rule_required(Rule::EpochFloor, |seed, rules| {
@@ -257,8 +258,8 @@ fn epochs_start_above_roster_epoch_floor() {
     });
 }
 
-/// The two nodes that are first for the slot return after their removal, and restart before they
-/// are promoted.
+/// The slot's two preferred nodes return after their removal, and crash again before they are
+/// promoted.
 #[test]
 fn only_voters_hold_quorum_committed_epochs() {
     assert_rule_required(Rule::OnlyVotersHoldSlots, |seed, rules| {
@@ -280,7 +281,7 @@ fn only_voters_hold_quorum_committed_epochs() {
     });
 }
 
-/// Both copies of the slot are cut off for so long that the majority removes them.
+/// Both replicas of the slot are isolated for so long that the majority removes them.
 #[test]
 fn owner_is_demoted_when_quorum_is_lost() {
     assert_rule_required(Rule::DemoteWithoutQuorum, |seed, rules| {
@@ -296,7 +297,8 @@ fn owner_is_demoted_when_quorum_is_lost() {
     });
 }
 
-/// Both copies of the slot restart slowly, while the cluster has its size without them.
+/// Both replicas of the slot restart slowly, while the cluster has its configured size without
+/// them.
 #[test]
 fn voter_with_last_replica_is_not_removed_early() {
     assert_rule_required(Rule::AwaitLastReplica, |seed, rules| {
@@ -310,7 +312,7 @@ fn voter_with_last_replica_is_not_removed_early() {
     });
 }
 
-/// Both nodes that hold the slot are destroyed, and a new node joins.
+/// Both replicas of the slot are destroyed, and a new node joins.
 #[test]
 fn replaced_voter_is_removed_even_with_last_replica() -> Result<(), String> {
     let mut world = World::elastic_scenario(1, 5, 3, Rules::default())?;
@@ -346,7 +348,7 @@ fn roster_never_shrinks_below_cluster_size() {
     });
 }
 
-/// Both copies of the slot drain at once, and the older events reach their successors late.
+/// Both replicas of the slot drain at once, and the backfill to their successors is delayed.
 #[test]
 fn draining_node_waits_for_successors() {
     assert_rule_required(Rule::AwaitSuccessors, |seed, rules| {
@@ -367,7 +369,7 @@ fn draining_node_waits_for_successors() {
     });
 }
 
-/// Four of seven drain at once, and the agreement on their removal is slow.
+/// Four of seven nodes drain at once, and the agreement on their removal is slow.
 #[test]
 fn draining_node_waits_for_roster_removal() {
     assert_rule_required(Rule::AwaitRemoval, |seed, rules| {
@@ -380,7 +382,7 @@ fn draining_node_waits_for_roster_removal() {
     });
 }
 
-/// Messages wait as they do at nodes that are short of CPU.
+/// Messages are delayed as on nodes that are short of CPU.
 #[test]
 fn slow_nodes_still_reach_quorum() {
     assert_rule_required(Rule::AdaptTimeout, |seed, rules| {

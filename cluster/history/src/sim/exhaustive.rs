@@ -1,12 +1,12 @@
-//! Exhaustive search: all runs with a few messages, or as many as there is time for.
+//! Exhaustive state-space search over small clusters.
 //!
-//! A slot is open, and something is kept in it. From there each order is gone through in which
-//! nodes open it, owners append, and messages arrive: late, or never, which is the same as far as
-//! nothing may break. What is written is on the disk at once, and no time passes: nothing is asked
-//! twice. Ways that lead to the same state are followed once.
+//! The search starts from an open slot with one quorum-committed entry. It explores every order in
+//! which nodes open the slot, owners append, and messages arrive. For safety properties a lost
+//! message is the same as an arbitrarily late one. Writes complete immediately and no time passes,
+//! so nothing is retried. Each distinct state is visited once.
 //!
-//! That is a search of some hundred lines instead of the `stateright` crate: it runs the code itself
-//! and not a model, and needs little more than a set of states.
+//! This is a few hundred lines instead of the `stateright` crate because it runs the real code
+//! rather than a model, and needs little more than a set of states.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -27,21 +27,22 @@ const NOW: ClockReading = ClockReading {
     wall_ms: 0,
 };
 
-/// What may happen in a small world, beside that messages arrive.
+/// Limits on what may happen in a search, apart from message delivery.
 struct SearchBounds {
     nodes: u64,
-    /// Who may open the slot, once each, and whom it sees then.
+    /// Nodes that may open the slot, once each, with the nodes that they see at that time.
     opens: &'static [(u64, &'static [u64])],
-    /// How often anything is appended.
+    /// Number of appends.
     emits: usize,
-    /// Who may be killed, and start again at once; and lose power.
+    /// Nodes that may be killed and restarted at once. The next field lists those that may lose
+    /// power.
     kills: &'static [u64],
     power_cuts: &'static [u64],
-    /// No more states than this.
+    /// Number of states at which the search gives up.
     max_states: usize,
 }
 
-/// A node and its disk.
+/// A node's core and its disk.
 #[derive(Clone)]
 struct Node {
     core: Slots,
@@ -51,16 +52,16 @@ struct Node {
     fingerprint: u64,
 }
 
-/// A message on its way.
+/// A message in flight, with its sender and receiver.
 type Envelope = (u64, u64, SlotMessage);
 
 #[derive(Clone)]
 struct State {
     nodes: BTreeMap<u64, Rc<Node>>,
-    /// By what they say: one that is sent again is the same.
+    /// Messages keyed by a hash of their content, so that duplicates collapse.
     in_flight: BTreeMap<u64, Rc<Envelope>>,
     oracle: Rc<Oracle>,
-    /// What of the bounds is left.
+    /// The remaining budget from `SearchBounds`, in this and the following fields.
     opens: BTreeSet<usize>,
     emits: usize,
     kills: BTreeSet<u64>,
@@ -120,7 +121,7 @@ fn start_node(
 }
 
 impl State {
-    /// A slot that the first node owns, with an entry that is kept.
+    /// Creates the initial state: node 1 owns the slot, which has one quorum-committed entry.
     fn new(bounds: &SearchBounds, rules: Rules) -> Result<Self, String> {
         let node = |id| {
             Rc::new(start_node(
@@ -151,7 +152,7 @@ impl State {
         Ok(state)
     }
 
-    /// All that is sent arrives.
+    /// Delivers messages until none is in flight.
     fn deliver_all(&mut self) -> Result<(), String> {
         while let Some(key) = self.in_flight.keys().next().copied() {
             self.deliver(key)?;
@@ -199,7 +200,7 @@ impl State {
         self.with_node(id, |_| {})
     }
 
-    /// A node does something, and all that follows.
+    /// Applies `action` to a node's core and executes all resulting actions.
     fn with_node(&mut self, id: u64, action: impl FnOnce(&mut Slots)) -> Result<(), String> {
         let node = self.nodes.get_mut(&id).expect("nodes are not removed");
         let node = Rc::make_mut(node);
@@ -327,7 +328,7 @@ impl State {
     }
 }
 
-/// Goes through all courses; returns how many states there are, and whether that is all.
+/// Explores the reachable states. Returns their number and whether the search was complete.
 fn search(bounds: &SearchBounds, rules: Rules) -> Result<(usize, bool), String> {
     let first = State::new(bounds, rules)?;
     let mut visited = HashSet::from([first.fingerprint()]);
@@ -342,7 +343,7 @@ fn search(bounds: &SearchBounds, rules: Rules) -> Result<(usize, bool), String> 
             let mut path: Vec<Step> = path.clone();
             path.push(step);
             result.map_err(|error| format!("{error}: {}", describe_path(bounds, rules, &path)))?;
-            // If nothing came of a message, it might as well not have arrived.
+            // A message without any effect is equivalent to one that never arrives.
             let is_idle = matches!(step, Step::Deliver(_)) && {
                 let fingerprints = next.nodes.values().zip(state.nodes.values());
                 fingerprints
@@ -358,7 +359,7 @@ fn search(bounds: &SearchBounds, rules: Rules) -> Result<(usize, bool), String> 
     Ok((visited.len(), true))
 }
 
-/// A way, in words.
+/// Replays a path and describes each step, for a failure message.
 fn describe_path(bounds: &SearchBounds, rules: Rules, path: &[Step]) -> String {
     let mut text = String::new();
     let Ok(mut state) = State::new(bounds, rules) else {
@@ -375,7 +376,7 @@ fn describe_path(bounds: &SearchBounds, rules: Rules, path: &[Step]) -> String {
     text
 }
 
-/// Two nodes that take each other for dead, each of which opens the slot.
+/// Two nodes that consider each other dead, each of which opens the slot.
 const TWO_NODES: SearchBounds = SearchBounds {
     nodes: 2,
     opens: &[(2, &[2]), (1, &[1, 2]), (2, &[1, 2])],
@@ -385,7 +386,7 @@ const TWO_NODES: SearchBounds = SearchBounds {
     max_states: 20_000,
 };
 
-/// Three, of which two open the slot at a time.
+/// Three nodes, two of which open the slot concurrently.
 const THREE_NODES: SearchBounds = SearchBounds {
     nodes: 3,
     opens: &[(2, &[2, 3]), (3, &[1, 3])],
@@ -400,7 +401,7 @@ fn exhaustive_search_finds_no_violation() {
     for (name, bounds) in [("two", &TWO_NODES), ("three", &THREE_NODES)] {
         let found = search(bounds, Rules::default());
         println!("{name}: {found:?}");
-        // Of three nodes that is all; of two as much as there is time for.
+        // The three-node search must be complete; the two-node search stops at its state limit.
         assert!(
             found.is_ok_and(|(_, all)| all || bounds.nodes == 2),
             "{name}"

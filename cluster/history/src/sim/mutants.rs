@@ -1,21 +1,22 @@
-//! Tests that leave out each rule in turn: the simulation must notice.
+//! Mutation tests: each disables one rule and expects the simulation to fail.
 //!
-//! A world that missed it is known for each, so that this takes no time; if it does not any more,
-//! others are tried. Some take worlds at odds; others are in `courses`: what takes several things in
-//! a row that chance does not bring about.
+//! Each test names a seed that is known to fail, which keeps it fast. If that seed passes, others
+//! are searched. Some rules need swarm runs; those that need a specific sequence of events are in
+//! `scenarios`.
 //!
-//! `ReadUptoFeed` is not missed: it was brought in by a world that failed before others were, and now
-//! spares clients a needless `false`, as far as anybody can see. `BothOnBranch` is missed only because
-//! what `NotAheadOfFeed` looks at goes with it.
+//! No failing seed is known for `ReadUpToFeed`. Later rules cover the failure that motivated it,
+//! and it now appears only to spare clients an unnecessary `recovered: false`.
+//! `BothPositionsOnBranch` fails only because disabling it also removes the positions that
+//! `NotAheadOfFeed` checks.
 
 use super::world::Seen;
 use super::{run, run_swarm};
 use crate::slots::{Rule, Rules};
 
-/// So many worlds may go well without a rule, if the one that once did not does now.
+/// Number of seeds to search if the known seed no longer fails.
 const MAX_SEARCH_SEEDS: u64 = 1500;
 
-/// How many worlds it takes to miss a rule, and how it is missed. `known` is one that was missed.
+/// Returns a seed that fails without `rule`, and the failure. Tries `known_seed` first.
 fn missed(rule: Rule, known_seed: u64, run: RunFn) -> Option<(u64, String)> {
     let failed = |seed| Some((seed, run(seed, Rules::without(rule)).err()?));
     let seeds = tidings_bounds::sim::env_u64("TIDINGS_SIM_MUTANT_SEEDS", MAX_SEARCH_SEEDS);

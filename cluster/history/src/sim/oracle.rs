@@ -1,4 +1,5 @@
-//! The truth to check nodes against: what was really committed, kept apart from them.
+//! The test oracle: an independent record of what was written and committed, against which nodes
+//! and clients are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -7,42 +8,43 @@ use bytes::Bytes;
 
 use crate::slots::{Entry, EntryBody, EpochChain, EpochId, NodeId, Position, Room};
 
-/// An event that an owner wrote.
+/// An entry that an owner wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct WrittenEntry {
     pub(super) room: Option<Room>,
     pub(super) id: Bytes,
-    /// When it was written, world time.
+    /// Simulated time of the write.
     pub(super) at_ms: u64,
 }
 
-/// What is known of one epoch.
+/// The oracle's record of one epoch.
 #[derive(Clone, Debug)]
 struct EpochInfo {
-    /// The epochs before, to the last cut, and this one.
+    /// This epoch and its ancestors since the last history reset.
     chain: EpochChain,
     quorum_committed: bool,
-    /// Up to where it committed.
+    /// Highest sequence number that the epoch committed.
     commit_seq: u64,
 }
 
-/// The truth about one slot.
+/// Ground truth for one slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Oracle {
-    /// Each value that was written.
+    /// Every entry written, by epoch and sequence number.
     entries: BTreeMap<(EpochId, u64), WrittenEntry>,
     by_id: BTreeMap<(Room, Bytes), Vec<(EpochId, u64)>>,
     openers: BTreeMap<EpochId, NodeId>,
     epochs: BTreeMap<EpochId, EpochInfo>,
-    /// Up to where each epoch's own entries were committed, by it or a later one.
+    /// For each epoch, the sequence number up to which its own entries were committed, by it or by
+    /// a later epoch.
     committed: BTreeMap<EpochId, u64>,
-    /// Epochs that some node noted to hold the slot.
+    /// Epochs whose assignment at least one node has stored.
     stored_assignments: BTreeSet<EpochId>,
-    /// The latest kept epoch, and who holds it.
+    /// The latest quorum-committed epoch and its replica set.
     latest_assignment: Option<(EpochId, Vec<NodeId>)>,
-    /// Cuts of kept epochs.
+    /// Number of history resets by quorum-committed epochs.
     pub(super) history_resets: u64,
-    /// Kept epochs before the last kept cut.
+    /// Quorum-committed epochs that a later history reset has discarded.
     lost_epochs: BTreeSet<EpochId>,
 }
 
@@ -73,7 +75,7 @@ impl Oracle {
         self.latest_assignment.clone()
     }
 
-    /// A node stores who holds the slot.
+    /// Records that a node stores this epoch's assignment.
     pub(super) fn record_assignment_stored(&mut self, epoch: EpochId) {
         self.stored_assignments.insert(epoch);
     }
@@ -83,7 +85,7 @@ impl Oracle {
         self.stored_assignments.range(above).next().is_some()
     }
 
-    /// A kept epoch begins.
+    /// Records the replica set of a new quorum-committed epoch.
     pub(super) fn record_assignment(&mut self, epoch: EpochId, replica_set: Vec<NodeId>) {
         if self
             .latest_assignment
@@ -94,7 +96,8 @@ impl Oracle {
         }
     }
 
-    /// An entry is stored somewhere.
+    /// Records a stored entry. Checks that no position has two entries and no branch has an id
+    /// twice.
     pub(super) fn record_stored(
         &mut self,
         entry: &Entry,
@@ -141,7 +144,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// An epoch begins.
+    /// Records that an epoch was opened on this chain.
     pub(super) fn record_opened(
         &mut self,
         epoch: EpochId,
@@ -153,7 +156,7 @@ impl Oracle {
         let mut full = match before {
             Some((before, _)) => match self.epochs.get(before) {
                 Some(info) => info.chain.clone(),
-                // It was never open, and is only a name.
+                // The previous epoch was never opened and exists only in the chain.
                 None => {
                     let mut full = chain.clone();
                     full.0.pop();
@@ -188,7 +191,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// A kept epoch must have all kept entries, or none.
+    /// Checks that a quorum-committed epoch has either all earlier quorum-committed entries or
+    /// none.
     fn check_no_partial_loss(
         &mut self,
         epoch: EpochId,
@@ -207,7 +211,7 @@ impl Oracle {
         if let Some((other, _)) = lost.iter().find(|(other, _)| chain.contains_epoch(*other)) {
             return Err(format!("3: {epoch:?} goes on from {other:?}, before a cut"));
         }
-        // What an epoch committed includes what was before it.
+        // An epoch's commit position also covers the entries of its ancestors.
         let has = |other: EpochId, commit| {
             chain
                 .epoch_range(other, end)
@@ -236,11 +240,11 @@ impl Oracle {
         let Some(info) = self.epochs.get_mut(&epoch) else {
             return Err(format!("4: {epoch:?} commits and is not open"));
         };
-        // An owner may stop calling its epoch kept.
+        // An owner may be demoted, but never gains a quorum within an epoch.
         if quorum_committed && !info.quorum_committed {
             return Err(format!("{epoch:?} was not opened so"));
         }
-        // The follower may have known it first.
+        // The follower may have reported a later commit first.
         info.commit_seq = seq.max(info.commit_seq);
         let committed = self.committed.entry(epoch).or_default();
         *committed = seq.max(*committed);
@@ -250,7 +254,7 @@ impl Oracle {
         if self.lost_epochs.contains(&epoch) {
             return Err(format!("3: {epoch:?} keeps {seq} after a cut"));
         }
-        // Later kept epochs, which have been opened already, must have it.
+        // Later quorum-committed epochs that are already open must contain the entry.
         let later = self.epochs.range(epoch..).skip(1);
         for (other, later) in later.filter(|(_, it)| it.quorum_committed) {
             let start = later
@@ -279,7 +283,7 @@ impl Oracle {
         self.entries.get(&(position.epoch, position.seq))
     }
 
-    /// Where an id is, for messages.
+    /// Returns every position that has this id, for failure messages.
     pub(super) fn locate_id(&self, id: &Bytes) -> Vec<(EpochId, u64, String)> {
         let found = self
             .entries
@@ -291,13 +295,13 @@ impl Oracle {
             .collect()
     }
 
-    /// The chain of an epoch to the last cut.
+    /// Returns an epoch's full chain since the last history reset.
     pub(super) fn chain(&self, epoch: EpochId) -> Option<&EpochChain> {
         self.epochs.get(&epoch).map(|info| &info.chain)
     }
 
-    /// The events of a room after one position and up to another, on the branch of the latter; none
-    /// if the first is not on it.
+    /// Returns a room's events in `(after, up_to]` on the branch of `up_to`, or `None` if `after`
+    /// is not on that branch.
     pub(super) fn events_between(
         &self,
         room: &Room,
@@ -325,7 +329,7 @@ impl Oracle {
         Some(found)
     }
 
-    /// All that is on the branch of an epoch, up to a number.
+    /// Returns the positions of all entries on an epoch's branch up to a sequence number.
     pub(super) fn branch_positions(&self, epoch: EpochId, up_to: u64) -> Vec<Position> {
         let mut found = Vec::new();
         let Some(chain) = self.chain(epoch) else {

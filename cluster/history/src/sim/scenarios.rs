@@ -1,17 +1,17 @@
-//! Scripted runs, each of which breaks a promise if one rule is left out.
+//! Scripted scenarios, each of which violates an invariant if one rule is disabled.
 //!
-//! They are for rules that worlds left to chance hardly ever miss: it takes several things in a row
-//! that chance does not bring about.
+//! They cover rules that random runs rarely exercise, because the failure needs a specific sequence
+//! of events.
 
 use super::world::World;
 use crate::slots::{Rule, Rules, SlotMessage, SlotRequest};
 
 pub(super) type Scenario = fn(u64, Rules) -> Result<(), String>;
 
-/// How often each course is gone through: what a disk loses is still left to chance.
+/// Number of seeds per scenario. What a crashed disk loses is still random.
 const SEEDS_PER_SCENARIO: u64 = 8;
 
-/// A course goes well, and not without the rule.
+/// Asserts that a scenario passes with all rules enabled and fails without `rule`.
 pub(super) fn assert_rule_required(rule: Rule, scenario: Scenario) {
     for seed in 1..=SEEDS_PER_SCENARIO {
         scenario(seed, Rules::default()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
@@ -26,8 +26,8 @@ fn is_install(message: &SlotMessage) -> bool {
     matches!(message, SlotMessage::Install { .. })
 }
 
-/// Three nodes, of which two hold the slot and know it; two more come. If the slot is not opened
-/// again, the three that do not know of it are more than half.
+/// Two of three nodes store the slot's assignment, then two more join. Unless the slot is reopened,
+/// the three nodes without the assignment form a majority.
 #[test]
 fn slot_is_reopened_when_cluster_grows() {
     assert_rule_required(Rule::ReopenOnGrowth, |seed, rules| {
@@ -48,8 +48,8 @@ fn slot_is_reopened_when_cluster_grows() {
     });
 }
 
-/// Of the three of five that noted who holds the slot, one has not written it through and loses
-/// power. The three that do not know it are more than half.
+/// Three of five nodes store the assignment, but one loses power before its fsync. The three nodes
+/// without the assignment form a majority.
 #[test]
 fn assignment_survives_power_loss() {
     assert_rule_required(Rule::SyncAssignment, |seed, rules| {
@@ -75,7 +75,8 @@ fn assignment_survives_power_loss() {
     });
 }
 
-/// A follower loses power, and what it copied; then comes late what once made it the follower.
+/// A follower loses power and its replicated entries. Then the messages that made it the follower
+/// arrive again.
 #[test]
 fn restart_invalidates_promise() {
     assert_rule_required(Rule::RestartInvalidatesPromise, |seed, rules| {
@@ -98,7 +99,8 @@ fn restart_invalidates_promise() {
     });
 }
 
-/// Whoever has promised a higher epoch is asked to follow a lower one, which is still being opened.
+/// A node that has promised a higher epoch is asked to follow a lower one that is still being
+/// opened.
 #[test]
 fn follower_rejects_epoch_below_its_promise() {
     assert_rule_required(Rule::FollowWhilePromised, |seed, rules| {
@@ -108,7 +110,7 @@ fn follower_rejects_epoch_below_its_promise() {
         world.hold_messages(&[2], |it| matches!(it, SlotMessage::Follow { .. }));
         world.run_for(300)?;
         world.start_node(1)?;
-        // The third asks first, and goes on asking for a second.
+        // Node 3 starts opening first and keeps retrying for a second.
         world.run_until_held_from(1)?;
         world.release_held(3, 2);
         world.run_for(20)?;
@@ -118,8 +120,9 @@ fn follower_rejects_epoch_below_its_promise() {
     });
 }
 
-/// A request to be fed comes again, at the next epoch of the same owner, of which the listener has
-/// not heard: the same stream begins anew there, and the listener takes what follows for the next.
+/// A duplicate `FeedOpen` reaches the same owner in its next epoch, which the subscriber does not
+/// know yet. The stream would restart there, and the subscriber would mistake its messages for a
+/// continuation.
 #[test]
 fn feed_stream_is_bound_to_one_epoch() {
     assert_rule_required(Rule::FeedBoundToEpoch, |seed, rules| {
@@ -151,8 +154,8 @@ fn feed_stream_is_bound_to_one_epoch() {
     });
 }
 
-/// A room is left before the answer to its join is there, and joined again: the late answer is to
-/// the first join, and the owner feeds nothing of the room until it hears of the second.
+/// A room is left before its join is confirmed, then joined again. The late confirmation belongs to
+/// the first join, and the owner sends nothing for the room until it receives the second.
 #[test]
 fn late_reply_to_earlier_join_is_ignored() {
     assert_rule_required(Rule::FeedAwaitsLatestJoin, |seed, rules| {
@@ -194,9 +197,10 @@ fn late_reply_to_earlier_join_is_ignored() {
     });
 }
 
-/// Three nodes of five are parted. A client that comes back to one side joins a room; that is not
-/// kept, and lost with the branch when they meet, where the client is cut off before its record is
-/// asked for. Whoever could still ask for it dies; the record is found as it was before all this.
+/// Three of five nodes are running and partitioned. A client reconnects to one side and joins a
+/// room without a quorum. That change is lost when the partition heals, and the client is
+/// disconnected before its record is rewritten. Every node that knows about it dies, so the record
+/// is later found in its old state.
 #[test]
 fn offset_is_invalidated_when_record_may_be_lost() {
     assert_rule_required(Rule::InvalidateOffset, |seed, rules| {
@@ -211,7 +215,7 @@ fn offset_is_invalidated_when_record_may_be_lost() {
         world.kill_node(5);
         world.partition(&[3]);
         world.run_for(4000)?;
-        // Its epochs are later than those of the other side.
+        // Restart node 3, so that its epochs are higher than the other side's.
         world.kill_node(3);
         world.start_node(3)?;
         world.run_for(4000)?;
@@ -244,8 +248,8 @@ fn offset_is_invalidated_when_record_may_be_lost() {
     });
 }
 
-/// A client moves twice, and both takes of its record arrive again. They raise the count of changes,
-/// so that the home's next change looks like one that was written.
+/// A client moves twice, and both takeovers of its record are duplicated. They raise the record's
+/// version, so that the next real change looks as if it had been written already.
 #[test]
 fn record_fork_is_detected() {
     assert_rule_required(Rule::DetectRecordFork, |seed, rules| {
@@ -280,8 +284,8 @@ fn record_fork_is_detected() {
     });
 }
 
-/// One of the two that hold the slot is down, the other loses power: nothing is kept until the
-/// first is back, however often the slot is opened.
+/// One replica is down and the other loses power. No epoch is quorum-committed until the first
+/// replica returns, however often the slot is reopened.
 #[test]
 fn quorum_commit_waits_for_replica_of_last_assignment() {
     assert_rule_required(Rule::ReplicaHasAssignment, |seed, rules| {
@@ -299,8 +303,9 @@ fn quorum_commit_waits_for_replica_of_last_assignment() {
     });
 }
 
-/// The owner of two nodes adds what the other never gets, and goes down. What the other answers
-/// alone meanwhile stays when the owner is back, though its log is longer.
+/// In a two-node cluster, the owner appends entries that never reach the follower, then crashes.
+/// Events that the follower commits alone survive the owner's return, although the owner's log is
+/// longer.
 #[test]
 fn base_with_later_epoch_beats_longer_log() {
     assert_rule_required(Rule::PreferLatestEpochBase, |seed, rules| {
@@ -322,8 +327,8 @@ fn base_with_later_epoch_beats_longer_log() {
     });
 }
 
-/// The follower asks for an event and dies, perhaps while that is on its way to its disk; the owner
-/// dies, too, and stays away for longer.
+/// The follower emits an event and crashes, possibly before storing it. The owner crashes too, and
+/// stays down for longer.
 #[test]
 fn follower_stores_entries_before_acting_on_early_notify() {
     assert_rule_required(Rule::StoreBeforeApplyingNotify, |seed, rules| {
@@ -331,7 +336,8 @@ fn follower_stores_entries_before_acting_on_early_notify() {
     });
 }
 
-/// The same with both in each other's place.
+/// The owner crashes, possibly before storing the follower's event. The follower crashes too, and
+/// stays down for longer.
 #[test]
 fn owner_stores_entries_before_early_notify() {
     assert_rule_required(Rule::StoreBeforeEarlyNotify, |seed, rules| {
@@ -339,7 +345,8 @@ fn owner_stores_entries_before_early_notify() {
     });
 }
 
-/// Every other write to a disk takes long.
+/// Emits at the follower while half of all disk writes are slow, then kills both replicas and
+/// restarts them one after the other.
 fn kill_both_replicas(seed: u64, rules: Rules, [one, other]: [usize; 2]) -> Result<(), String> {
     let mut world = World::scenario(seed, 3, &[1, 2, 3], rules)?;
     world.run_until_healthy()?;

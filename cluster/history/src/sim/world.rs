@@ -1,4 +1,4 @@
-//! The simulated cluster: nodes, the network between them, and the queue of what happens when.
+//! The simulated cluster: its nodes, the network between them, and the event queue.
 
 mod check;
 mod clients;
@@ -28,20 +28,20 @@ use host::Host;
 pub(super) use stats::{Seen, elastic::Seen as SeenElastic};
 use tidings_bounds::sim::SimRng;
 
-/// How long things go wrong.
+/// Duration of fault injection.
 const FAULT_PHASE_MS: u64 = 15_000;
-/// How long faults are injected with automatic membership, whose timeouts are longer.
+/// Duration of fault injection with automatic membership, whose timeouts are longer.
 const ELASTIC_FAULT_PHASE_MS: u64 = 30_000;
-/// How long it may take at most until all is well again.
+/// Maximum time for the cluster to become healthy after the faults stop.
 const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
-/// How long all must be well.
+/// Time for which the cluster must stay healthy.
 const STABLE_PERIOD_MS: u64 = 3000;
 const CLIENT_COUNT: usize = 4;
 pub(super) const SLOT_COUNT: u16 = 2;
 pub(super) const RECOVERY_WINDOW_MS: u64 = 20_000;
 pub(super) const ID_TTL_MS: u64 = 60_000;
 
-/// Rooms of which little is kept: few entries, or few bytes and not for long.
+/// Room limits that force frequent trimming: few entries, or few bytes and a short retention.
 const TIGHT_ROOM_LIMITS: [RoomLimits; 2] = [
     RoomLimits {
         max_entries: 4,
@@ -55,16 +55,16 @@ const TIGHT_ROOM_LIMITS: [RoomLimits; 2] = [
     },
 ];
 
-/// What a world is like.
+/// The kinds of fault that a world injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultProfile {
-    /// Anything goes wrong at any time.
+    /// Any fault can occur at any time.
     ConcurrentFaults,
-    /// One thing goes wrong at a time, and all is copied again before the next.
+    /// One fault occurs at a time, and replication recovers before the next.
     SingleFault,
-    /// Clocks are set, too.
+    /// Wall clocks jump, in addition to the other faults.
     ClockSkew,
-    /// Logs are trimmed all the time, and copied in small pieces.
+    /// Logs are trimmed constantly and transferred in small chunks.
     TightLimits,
 }
 
@@ -77,24 +77,24 @@ impl FaultProfile {
     ];
 }
 
-/// Something that is going to happen. Processes are named by host and boot: what was meant for one
-/// that is gone is void.
+/// A scheduled simulation event. Processes are identified by host and boot; events for a process
+/// that has ended are ignored.
 #[derive(Clone, Debug)]
 enum Event {
     Tick(usize, u64),
-    /// What a process was told since the last turn has its consequences.
+    /// A process executes the actions for the inputs that it has batched.
     EndTurn(usize, u64),
-    /// A process looks at its gossip.
+    /// A process reads its gossip state.
     PollGossip(usize, u64),
     MessageArrives {
-        /// From and to.
+        /// Sending and receiving host.
         link: (usize, usize),
         /// The sender's id and boot when it sent the message.
         sender: (NodeId, u64),
         slot: SlotNo,
         message: Box<SlotMessage>,
     },
-    /// Everything up to a write is flushed, or written through.
+    /// A flush completes up to a write number. `Synced` is the equivalent for an fsync.
     Flushed {
         process: (usize, u64),
         up_to: u64,
@@ -105,15 +105,15 @@ enum Event {
         up_to: u64,
         token: WriteToken,
     },
-    /// A way is free again.
+    /// A blocked link is restored.
     HealLink(usize, usize),
     StartHost(usize),
     AddHost,
-    /// A client does something.
+    /// A client takes its next step.
     ClientStep(usize),
-    /// A node notices that a client is gone, by its connection.
+    /// A node notices that a client's connection has broken.
     DetectDisconnect(usize, u64, u64),
-    /// Somebody does something.
+    /// A backend or operator acts, or a fault is injected.
     RandomOperation,
 }
 
@@ -125,32 +125,32 @@ pub(super) struct World {
     now_ms: u64,
     events: BTreeMap<(u64, u64), Event>,
     hosts: Vec<Host>,
-    /// Ways on which nothing passes now, from and to.
+    /// Blocked links, as (sender, receiver).
     blocked_links: BTreeSet<(usize, usize)>,
-    /// When the last message of a way arrives.
+    /// Arrival time of the last message on each link.
     last_arrival_ms: BTreeMap<(usize, usize), u64>,
     next_id: u64,
-    /// The longest time that a message usually takes.
+    /// Maximum regular delay of a message.
     delay_ms: u64,
-    /// How many of a hundred strokes of bad luck happen.
+    /// Percentage of the drawn faults that are actually injected.
     fault_percent: u64,
-    /// Messages that a course holds up.
+    /// Messages that a scenario holds back or duplicates.
     interceptor: script::MessageInterceptor,
-    /// Hosts whose disks write nothing through, and those that do not hear gossip.
+    /// Hosts whose fsyncs never complete. The next field lists those that receive no gossip.
     stalled_disks: BTreeSet<usize>,
     gossip_blocked: BTreeSet<usize>,
     faults_stopped: bool,
-    /// Whether all is told: `TIDINGS_SIM_TRACE`.
+    /// Whether to print every step; set by `TIDINGS_SIM_TRACE`.
     is_tracing: bool,
     oracles: Vec<Oracle>,
     clients: Vec<Client>,
     /// Emits whose outcome is unknown.
     unresolved_emits: Vec<host::Emit>,
-    /// Emits that were answered `kept: false`, each with its position.
+    /// Emits that were acknowledged without a quorum, each with its position.
     emits_without_quorum: Vec<(host::Emit, Position)>,
-    /// When a client was last told that it is in a room from a position on.
+    /// Time at which each client's join of a room at a position was last acknowledged.
     joined_at_ms: BTreeMap<(usize, Room, Position), u64>,
-    /// When a node last lost writes that it had flushed.
+    /// Time at which each node last lost flushed writes.
     lost_writes_at_ms: BTreeMap<NodeId, u64>,
     /// Every roster that was agreed, by version.
     rosters: BTreeMap<u32, AgreedRoster>,
@@ -169,7 +169,7 @@ impl World {
         rates: FaultRates,
         rules: Rules,
     ) -> Self {
-        // A single copy is no match for a power cut.
+        // A single replica cannot survive a power loss.
         let min_hosts = if profile == FaultProfile::SingleFault {
             2
         } else {
@@ -207,7 +207,7 @@ impl World {
             rng,
         };
         for host in 0..hosts {
-            // Some at once, some later.
+            // Some hosts start immediately, others later.
             let after = world.rng.below(4) * world.rng.below(800);
             world.schedule(after, Event::StartHost(host));
         }
@@ -245,7 +245,7 @@ impl World {
         }
     }
 
-    /// A storm, then quiet.
+    /// Injects faults, then checks that the cluster converges.
     pub(super) fn run(&mut self) -> CheckResult {
         let fault_phase_ms = match self.rates.is_elastic {
             true => ELASTIC_FAULT_PHASE_MS,
@@ -255,12 +255,12 @@ impl World {
         self.converge()
     }
 
-    /// Nothing goes wrong any more, and all must be well soon.
+    /// Stops all faults and checks that the cluster becomes healthy in time and has lost nothing.
     fn converge(&mut self) -> CheckResult {
         self.stop_faults()?;
         let deadline_ms = self.now_ms + CONVERGENCE_TIMEOUT_MS;
         let mut since_ms = self.now_ms;
-        // Slots move once more when all is back; then they stay.
+        // Slots are rebalanced once more after all nodes are back, so wait for a stable period.
         while self.now_ms < since_ms + STABLE_PERIOD_MS {
             if let Err(error) = self
                 .check_healthy()
@@ -334,19 +334,19 @@ impl World {
         }
     }
 
-    /// Says what happens, if asked to.
+    /// Prints a line if tracing is enabled.
     fn trace(&self, describe: impl FnOnce() -> String) {
         if self.is_tracing {
             println!("{} {}", self.now_ms, describe());
         }
     }
 
-    /// Whether something gets from one host to another now.
+    /// Returns whether messages currently get from one host to another.
     fn is_link_up(&self, from: usize, to: usize) -> bool {
         !self.blocked_links.contains(&(from, to))
     }
 
-    /// Sends a message: it arrives once, late, twice or not at all.
+    /// Sends a message, which may be delayed, duplicated or lost.
     fn send(&mut self, from: usize, to: usize, slot: SlotNo, message: SlotMessage) {
         self.stats.messages += 1;
         if !self.is_link_up(from, to)

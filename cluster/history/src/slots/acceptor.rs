@@ -1,4 +1,5 @@
-//! OPEN, the side of those that are sealed, serve the base, and note who holds the slot.
+//! Failover, on the side of the nodes that respond to an opener: they promise its epoch, serve the
+//! base log and store the assignment.
 
 use super::chunk::ChunkBudget;
 use super::context::{AfterWrite, Context};
@@ -8,14 +9,14 @@ use super::rules::Rule;
 use super::{EpochAssignment, EpochChain, EpochId, NodeId, QuorumBasis, SealReport, SlotMessage};
 
 impl SlotReplica {
-    /// Rule *seal*: promises to follow no lower epoch, and says what it has.
+    /// Rule *seal*: promises to follow no lower epoch, and reports the state of this node's log.
     pub(super) fn on_seal(&mut self, from: NodeId, epoch: EpochId, context: &mut Context) {
         self.observe_epoch(epoch);
-        // A promise of an earlier boot only serves to refuse: this node may have followed that
-        // epoch and lost what it copied.
+        // A promise from an earlier boot is used only to reject: this node may have followed that
+        // epoch and lost its entries.
         let invalidated = epoch == self.promise && self.sealed_epoch != Some(epoch);
         let invalidated = invalidated && context.rules.is_enabled(Rule::RestartInvalidatesPromise);
-        // A reign that came with a change of the roster may be later than the promise.
+        // An assignment that came with a roster change may be later than the promise.
         let promise = self
             .promise
             .max(self.assignment_epoch().unwrap_or_default());
@@ -37,7 +38,7 @@ impl SlotReplica {
                 self.close(context);
             }
         } else if !matches!(self.role, Role::None) && !own {
-            // Asked again, late: it has gone on from there.
+            // A late duplicate: this node already has a role in that epoch.
             return;
         }
         let report = SealReport {
@@ -55,7 +56,7 @@ impl SlotReplica {
         self.reply_after_sync(Rule::SyncPromise, from, message, context);
     }
 
-    /// Answers when the promise and the record are on the disk.
+    /// Sends a reply once the promise and the assignment are fsynced.
     fn reply_after_sync(
         &mut self,
         rule: Rule,
@@ -67,14 +68,14 @@ impl SlotReplica {
             context.send_after_write(to, self.slot, message)
         } else {
             context.send(to, self.slot, message.clone());
-            // Nobody: what was meant for the asker has gone already.
+            // A no-op continuation, since the reply was already sent.
             AfterWrite::OwnerFlushed(self.slot, EpochId::default(), 0)
         };
         context.sync_slot(self, after_write);
     }
 
-    /// Rule *fetch*: the base is served only while no other epoch is being opened; the follower,
-    /// while it is waited for.
+    /// Rule *fetch*: serves a chunk of the log. The base is served only while no other epoch is
+    /// being opened, and the follower only while the opener waits for it.
     pub(super) fn on_fetch(
         &mut self,
         from: NodeId,
@@ -84,8 +85,8 @@ impl SlotReplica {
         cursor: Option<SnapshotCursor>,
         context: &mut Context,
     ) {
-        // One that became suspect after it answered is not what was chosen. Nor is one that has
-        // restarted: it may be the opener, without what it was opening on.
+        // A log that became suspect after the promise is not the one that was chosen. Nor is that
+        // of a restarted node, which may be the opener and have lost its base.
         let invalidated = self.sealed_epoch != Some(epoch)
             && context.rules.is_enabled(Rule::RestartInvalidatesPromise);
         let suspect = self.suspect && context.rules.is_enabled(Rule::ExcludeSuspectBase);
@@ -110,7 +111,7 @@ impl SlotReplica {
         context.send(from, self.slot, message);
     }
 
-    /// Rule *install*: notes who holds the slot.
+    /// Rule *install*: stores an epoch's assignment.
     pub(super) fn on_install(
         &mut self,
         from: NodeId,
@@ -121,7 +122,7 @@ impl SlotReplica {
         if self.promise != epoch && context.rules.is_enabled(Rule::InstallWhilePromised) {
             return;
         }
-        // Rule *fence*: the next change of the roster may have read this node's reigns already.
+        // Rule *fence*: the next roster change may have read this node's assignments already.
         let is_fenced = self.sealed_roster != context.membership.roster_id()
             && context.rules.is_enabled(Rule::FenceInstall);
         if is_fenced || (self.promise == epoch && self.assignment_epoch() > Some(epoch)) {

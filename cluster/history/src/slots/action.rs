@@ -1,4 +1,4 @@
-//! Actions that the core asks for, and the edge does.
+//! Side effects that the core requests and the driver executes.
 
 use std::sync::Arc;
 
@@ -7,102 +7,101 @@ use super::{
     ResetCause, Room, SlotMessage, SlotNo, SlotResponse,
 };
 
-/// Names something that the disk was asked for.
+/// Identifies a disk write, so that its completion can be reported to the core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct WriteToken(pub u64);
 
-/// Done in the order in which they come.
+/// A side effect for the driver. Actions must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Send to a node; it may get lost.
+    /// Send a message to a peer. It may be lost.
     Send {
         to: NodeId,
         slot: SlotNo,
         message: SlotMessage,
     },
-    /// Store these changes of a slot's log as one piece, after all before. With a token they must
-    /// be flushed, with all that came before of any slot, and then told to
-    /// [`super::Slots::persisted`].
+    /// Store changes to a slot's log atomically, after all earlier ones. With a token, flush them
+    /// together with all earlier changes of any slot, then call [`super::Slots::on_persisted`].
     StoreLog {
         slot: SlotNo,
         writes: Vec<LogWrite>,
         token: Option<WriteToken>,
     },
-    /// Write a slot's promise and record through to the disk, so that a power cut cannot undo it,
-    /// and then tell [`super::Slots::persisted`].
+    /// Fsync a slot's promise and assignment, so that they survive a power loss, then call
+    /// [`super::Slots::on_persisted`].
     SyncPromise {
         slot: SlotNo,
         promise: EpochId,
-        /// Who held it.
         assignment: Option<EpochAssignment>,
         token: WriteToken,
     },
-    /// Force the membership to disk. The token is reported once that and every earlier `Sync` are
-    /// there, and no later `Sync` may be reported before.
+    /// Fsync the membership. Report the token once this write and every earlier `SyncPromise` are
+    /// on disk, and report no later `SyncPromise` before it.
     SyncMembership {
         membership: Box<Membership>,
         token: Option<WriteToken>,
     },
-    /// Call [`super::Slots::reset`] with a new id.
+    /// Call [`super::Slots::reset_identity`] with a new id.
     ResetIdentity { cause: ResetCause },
-    /// A gap was appended for an event that was lost with a branch: for metrics.
+    /// For metrics: a gap was appended for an event that was lost with a branch.
     GapAppended { slot: SlotNo },
-    /// This node is opening a slot: for metrics.
+    /// For metrics: this node has started opening a slot.
     OpenStarted { slot: SlotNo, epoch: EpochId },
-    /// It came to nothing, and will be tried again: for metrics.
+    /// For metrics: an attempt to open a slot was aborted and will be retried.
     OpenAborted { slot: SlotNo },
-    /// This node owns a slot: gossip it.
+    /// This node now owns a slot. Gossip the claim.
     Opened {
         slot: SlotNo,
         epoch: EpochId,
-        /// Who holds it.
+        /// The owner, then the follower if there is one.
         replica_set: Vec<NodeId>,
-        /// Whether a quorum knows.
+        /// Whether a quorum has stored the epoch's assignment.
         quorum_committed: bool,
-        /// Whether nothing from before is known.
+        /// Whether the epoch starts without the slot's earlier history.
         history_reset: bool,
     },
-    /// This node's epoch of a slot has lost its quorum, and is no longer kept: for metrics.
+    /// For metrics: this node's epoch of a slot has lost its quorum and is no longer
+    /// quorum-committed.
     Demoted { slot: SlotNo },
-    /// This node owns a slot no more: gossip that.
+    /// This node no longer owns a slot. Withdraw the claim.
     Closed { slot: SlotNo },
-    /// Another epoch is known to be open: homes put their records of this slot again.
+    /// A slot has a new epoch. Connections must rewrite their records that are stored in this slot.
     EpochChanged { slot: SlotNo, epoch: EpochId },
-    /// A slot has had so many epochs that places in it will soon be too old to be proved: homes put
-    /// the records again that have rooms of this slot, wherever the records are. In time; no client
-    /// waits for it.
+    /// A slot has had so many epochs that positions in it will soon be too old to verify.
+    /// Connections must rewrite every record that has a room in this slot, wherever the record is
+    /// stored. Not urgent: no client waits for it.
     RenewRecords { slot: SlotNo },
-    /// All copies of a slot's log have it up to here, as its owner or its follower knows: for the
-    /// simulation.
+    /// For the simulation: the owner or follower knows that all replicas have the log up to this
+    /// position.
     Committed {
         slot: SlotNo,
         position: Position,
         quorum_committed: bool,
     },
-    /// The answer to what was asked here.
+    /// Complete a local request.
     Respond {
         request_id: u64,
         response: SlotResponse,
     },
-    /// A room is fed to this node from here on.
+    /// A room's feed to this node has started.
     Joined {
         slot: SlotNo,
         request_id: u64,
-        /// Nothing up to here will come any more, all after will.
+        /// Exactly the entries after this position are delivered.
         start: Position,
     },
-    /// Entries for local sockets in the rooms.
+    /// Deliver entries to the local sockets in their rooms.
     Deliver {
         slot: SlotNo,
-        /// Rising.
+        /// Entries in ascending order.
         entries: Vec<Arc<Entry>>,
     },
-    /// What follows in a room cannot be proved to be all: close the transports of its sockets.
+    /// A room's feed cannot continue without a possible gap. Close the transports of its sockets.
     InterruptFeed { slot: SlotNo, room: Room },
-    /// A connection's record has another home: close the socket.
+    /// Another connection has taken over a record. Close the previous owner's socket.
     RecordEvicted {
         pid: Pid,
-        /// The home that lost it.
+        /// The connection that lost the record.
         record_owner: RecordOwner,
     },
 }

@@ -1,4 +1,4 @@
-//! Backfill of a log: older entries come in the background, the newest first, from nodes that have
+//! Backfill: fetches a log's older entries in the background, newest first, from nodes that have
 //! them.
 
 use std::collections::VecDeque;
@@ -8,15 +8,15 @@ use super::context::Context;
 use super::replica::SlotReplica;
 use super::{EpochChain, NodeId, SlotMessage};
 
-/// How long one node is waited for.
+/// Time to wait for a source's response.
 const REQUEST_TIMEOUT_MS: u64 = 300;
-/// How often one that does not answer is asked.
+/// Number of unanswered requests after which the next source is tried.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// What is missing, perhaps.
+/// State of a backfill in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Backfill {
-    /// Who may have it; the first is being asked.
+    /// Nodes that may have the missing entries. The first is being asked.
     sources: VecDeque<NodeId>,
     requested_at_ms: Option<u64>,
     attempts: u32,
@@ -49,7 +49,7 @@ impl SlotReplica {
             backfill.attempts += 1;
         }
         if backfill.attempts >= MAX_ATTEMPTS {
-            // It may answer later, as long as it is there.
+            // Move the source to the back while it is alive, as it may respond later.
             let late = backfill.sources.pop_front();
             backfill
                 .sources
@@ -102,7 +102,8 @@ impl SlotReplica {
             .filter(|_| common.is_some_and(|it| it >= below));
         let message = if let Some(from) = known {
             let mut budget = ChunkBudget::new(&context.settings);
-            // There are only so many, and all of them matter above what is sent.
+            // Watermarks are not chunked: their number is bounded, and all of them apply to the
+            // entries sent.
             let (mut watermarks, size) = self.log.watermarks(from);
             budget.reserve(size);
             let (low, entries) = self.log.newest_entries(from, below, budget);

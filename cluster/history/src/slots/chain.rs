@@ -1,63 +1,65 @@
-//! The chain of a log: the epochs that made it up.
+//! The epoch chain of a log, which identifies its branch.
 
 use super::{EpochId, Position};
 
-/// How many epochs of a slot are remembered. A position of an older one can no longer be proved.
+/// Maximum number of epochs in a chain. Positions in older epochs can no longer be verified.
 pub(crate) const MAX_EPOCHS: usize = 256;
 
-/// The epochs of one branch and the number at which each began; the last may be open.
+/// The epochs of one branch, each with its first sequence number. The last epoch may still be open.
 ///
-/// An epoch has one opener, who fixed once what went before it: two chains that share an epoch are
-/// the same up to its start.
+/// An epoch has a single opener, which fixes the preceding log once. Two chains that share an epoch
+/// are therefore identical up to its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EpochChain(pub Vec<(EpochId, u64)>);
 
 impl EpochChain {
-    /// The latest epoch.
     pub(crate) fn last_epoch(&self) -> Option<EpochId> {
         self.0.last().map(|(epoch, _)| *epoch)
     }
 
-    /// Whether the branch has this epoch.
     pub(crate) fn contains_epoch(&self, epoch: EpochId) -> bool {
         self.0.iter().any(|(own, _)| *own == epoch)
     }
 
-    /// Begins an epoch; the oldest is forgotten if there are too many.
+    /// Appends an epoch that starts at `start`, and drops the oldest beyond `MAX_EPOCHS`.
     pub(crate) fn push_epoch(&mut self, epoch: EpochId, start: u64) {
         self.0.push((epoch, start));
         let excess = self.0.len().saturating_sub(MAX_EPOCHS);
         self.0.drain(..excess);
     }
 
-    /// The first number of the oldest epoch that is remembered: none below can be asked for.
+    /// Returns the first sequence number of the oldest epoch in the chain. Nothing below it can be
+    /// requested.
     pub(crate) fn lowest_seq(&self) -> u64 {
         self.0.first().map_or(0, |(_, start)| *start)
     }
 
-    /// The first number of an epoch and its last, if the log ends at `end`.
+    /// Returns an epoch's first and last sequence number, given that the log ends at `end`.
     pub(crate) fn epoch_range(&self, epoch: EpochId, end: u64) -> Option<(u64, u64)> {
         let at = self.0.iter().rposition(|(own, _)| *own == epoch)?;
         let last = self.0.get(at + 1).map_or(end, |(_, next)| next - 1);
         Some((self.0[at].1, last))
     }
 
-    /// Which epoch a number belongs to, or the latest if that will be forgotten soon.
+    /// Returns the epoch that contains `seq`, or the latest epoch if that one will soon drop out of
+    /// the chain.
     pub(crate) fn epoch_for_seq(&self, seq: u64) -> Option<EpochId> {
         let recent = &self.0[self.0.len().saturating_sub(MAX_EPOCHS / 2)..];
         let at = recent.iter().rfind(|(_, start)| *start <= seq);
         at.or(recent.last()).map(|(epoch, _)| *epoch)
     }
 
-    /// Whether a position lies on this branch, which can be read up to `end`.
+    /// Returns whether a position is on this branch, given that the log is readable up to `end`.
     ///
-    /// It may be before its epoch, as all that went before an epoch is fixed.
+    /// The sequence number may precede the position's epoch, since everything before an epoch is
+    /// fixed.
     pub(crate) fn contains_position(&self, position: Position, end: u64) -> bool {
         let extent = self.epoch_range(position.epoch, end);
         extent.is_some_and(|(_, last)| position.seq <= last)
     }
 
-    /// Up to where two logs are the same; none if they share nothing that is remembered.
+    /// Returns the sequence number up to which two logs are identical, or `None` if their chains
+    /// share no epoch.
     pub(crate) fn common_prefix_end(&self, end: u64, other: &Self, other_end: u64) -> Option<u64> {
         self.0.iter().rev().find_map(|(epoch, _)| {
             let (_, own) = self.epoch_range(*epoch, end)?;

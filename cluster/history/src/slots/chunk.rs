@@ -1,8 +1,8 @@
-//! The size limit of one message.
+//! Limits the number and size of the items in one message.
 
 use super::SlotSettings;
 
-/// What is left of a message: some entries or the like, and their bytes. The first always fits.
+/// The remaining capacity of a message, in items and bytes. The first item always fits.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChunkBudget {
     items_left: usize,
@@ -11,7 +11,7 @@ pub(super) struct ChunkBudget {
 }
 
 impl ChunkBudget {
-    /// An empty message.
+    /// Returns the budget of an empty message.
     pub(super) fn new(settings: &SlotSettings) -> Self {
         Self {
             items_left: settings.max_chunk_entries,
@@ -20,7 +20,7 @@ impl ChunkBudget {
         }
     }
 
-    /// One that at most so many may go into.
+    /// Returns a budget that allows at most `count` items.
     pub(super) fn with_max_items(settings: &SlotSettings, count: usize) -> Self {
         Self {
             items_left: settings.max_chunk_entries.min(count),
@@ -28,7 +28,8 @@ impl ChunkBudget {
         }
     }
 
-    /// Takes one that is so large, unless it must wait for the next message.
+    /// Charges an item of `size` bytes to the budget. Returns false if it must wait for the next
+    /// message.
     pub(super) fn try_add(&mut self, size: usize) -> bool {
         let fits = self.is_empty || (self.items_left > 0 && self.bytes_left >= size);
         if fits {
@@ -39,7 +40,7 @@ impl ChunkBudget {
         fits
     }
 
-    /// Leaves less for others.
+    /// Sets aside `size` bytes for other content.
     pub(super) fn reserve(&mut self, size: usize) {
         self.bytes_left = self.bytes_left.saturating_sub(size);
     }

@@ -1,5 +1,4 @@
-//! State that all slots of a node share: the nodes that are alive, actions to be done, writes that
-//! are waited for.
+//! State shared by all slots of a node: its view of the cluster, queued actions and pending writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,39 +10,42 @@ use super::{
 };
 use tidings_cluster::hash::splitmix64;
 
-/// What a node takes the cluster for.
+/// A node's view of the cluster, derived from gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterView {
-    /// Nodes that are seen alive, whatever they do.
+    /// Nodes that are considered alive, whether ready or not.
     pub alive: BTreeSet<NodeId>,
-    /// Those of them that are ready to hold slots; this node too if it is.
+    /// Live nodes that are ready to hold slots, including this one if it is.
     pub ready: BTreeSet<NodeId>,
-    /// Which start of each node is alive, this node too.
+    /// Current boot of each live node, including this one.
     pub boots: BTreeMap<NodeId, u64>,
-    /// Nodes that know [`Message::Ahead`].
+    /// Nodes that support [`SlotMessage::EarlyNotify`].
     pub early_notify_peers: BTreeSet<NodeId>,
-    /// The roster of each live node, this one too. Versions without agreed rosters are missing.
+    /// Roster of each live node, including this one. Nodes whose version lacks agreed rosters are
+    /// absent.
     pub rosters: BTreeMap<NodeId, RosterId>,
 }
 
-/// What happens when something is on the disk.
+/// The continuation to run when a write is on disk.
 #[derive(Clone, Debug)]
 pub(super) enum AfterWrite {
-    /// A message may go.
+    /// Send a message that depends on the write.
     Send(NodeId, SlotNo, Box<SlotMessage>),
-    /// The owner has stored its log up to here.
+    /// The owner has stored its log up to this sequence number.
     OwnerFlushed(SlotNo, EpochId, u64),
-    /// The opener has stored its basis.
+    /// The opener has stored the base log.
     BaseAdopted(SlotNo, EpochId),
-    /// The follower has stored what this owner has added, up to here.
+    /// The follower has stored this owner's entries up to this sequence number.
     FollowerFlushed(NodeId, SlotNo, EpochId, u64),
     /// Nothing waits for this write.
     Nothing,
 }
 
-/// Time is passed more often than that: before so long a step the process was stopped, or had no processor.
+/// Clock step from which the process is assumed to have been paused or starved of CPU. Ticks are
+/// normally much more frequent.
 pub(super) const PAUSE_THRESHOLD_MS: u64 = 1000;
-/// How long a node that was stopped opens nothing without a quorum: it must hear of the others again.
+/// Time after a pause during which a node opens slots only with a quorum, so that it can hear from
+/// its peers again.
 const RESUME_GRACE_MS: u64 = 3000;
 
 #[derive(Clone, Debug)]
@@ -52,28 +54,28 @@ pub(super) struct Context {
     pub(super) settings: SlotSettings,
     pub(super) rules: Rules,
     pub(super) now: ClockReading,
-    /// When this node last went on after it had been stopped.
+    /// Time at which this node last resumed from a pause.
     resumed_at_ms: Option<u64>,
-    /// For how long it waits for the others.
+    /// Remainder of `RESUME_GRACE_MS` since the last pause.
     resume_grace_left_ms: u64,
     pub(super) view: ClusterView,
-    /// By slot: ready nodes in the order in which they are to hold it.
+    /// For each slot, the eligible nodes in order of preference.
     placement: Vec<Vec<NodeId>>,
-    /// How many live nodes count towards a quorum, this one too.
+    /// Number of live nodes that count towards a quorum, including this one.
     pub(super) live_voters: u64,
     /// The cluster's membership, as this node knows it.
     pub(super) membership: Membership,
     pub(super) actions: Vec<Action>,
     /// The number of slots that this node is opening, as of the current tick.
     pub(super) opening_count: usize,
-    /// Slots that this node has opened just now.
+    /// Slots that this node has just opened and whose new owner is not announced yet.
     pub(super) newly_opened: Vec<SlotNo>,
-    /// What this node says to itself.
+    /// Messages from this node to itself.
     pub(super) loopback: VecDeque<(SlotNo, SlotMessage)>,
     pending_writes: BTreeMap<WriteToken, AfterWrite>,
     last_token: u64,
     rng_state: u64,
-    /// Whether nothing was under way at the last tick, and nothing has happened since.
+    /// Whether no work was pending at the last tick and nothing has happened since.
     pub(super) is_idle: bool,
 }
 
@@ -101,8 +103,10 @@ impl Context {
         }
     }
 
-    /// It is later now. Patience is a matter of time in which this node ran: it is not used up by
-    /// another stop, nor drawn out by many. A node that saw no quorum before has nobody to wait for.
+    /// Advances the clock and detects pauses of the process.
+    ///
+    /// The grace period counts only time in which the node ran, so a further pause neither uses it
+    /// up nor adds to it. A node that had no quorum before the pause gets no grace period.
     pub(super) fn advance_clock(&mut self, now: ClockReading) {
         let is_first = self.now == ClockReading::default();
         let step_ms = now.monotonic_ms.saturating_sub(self.now.monotonic_ms);
@@ -121,26 +125,26 @@ impl Context {
         }
     }
 
-    /// Whether this node may take others for dead of whom it has only not heard again since it was
-    /// stopped.
+    /// Returns whether this node has recently resumed from a pause, and so may wrongly consider its
+    /// peers dead.
     pub(super) fn in_resume_grace(&self) -> bool {
         self.resume_grace_left_ms > 0
     }
 
-    /// Whether this node was stopped since then.
+    /// Returns whether the process resumed from a pause after time `ms`.
     pub(super) fn was_paused_since(&self, ms: u64) -> bool {
         self.resumed_at_ms
             .is_some_and(|resumed_at_ms| resumed_at_ms > ms)
     }
 
-    /// How many nodes the cluster has: `n`.
+    /// Returns the roster's size or the configured cluster size, whichever is greater.
     pub(super) fn cluster_size(&self) -> u64 {
         self.settings
             .cluster_size
             .max(self.membership.voters.len() as u64)
     }
 
-    /// Whether enough nodes are alive for an epoch to be kept.
+    /// Returns whether enough voters are alive for an epoch to be quorum-committed.
     pub(super) fn has_quorum(&self) -> bool {
         self.live_voters > self.cluster_size() / 2
     }
@@ -155,7 +159,8 @@ impl Context {
         self.membership.voters.contains(&node)
     }
 
-    /// Whether a node's promises count, and whether it may hold a copy of a kept epoch.
+    /// Whether a node's promises count, and whether it may hold a replica of a quorum-committed
+    /// epoch.
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
         self.membership.agreed.is_none() || self.is_in_roster(node)
     }
@@ -171,13 +176,13 @@ impl Context {
         rosters.any(|(node, roster)| *node != self.id && roster.is_agreed() && self.is_alive(*node))
     }
 
-    /// The live nodes of this cluster, this one too.
+    /// Returns the live nodes of this cluster, including this one.
     pub(super) fn live_nodes(&self) -> BTreeSet<NodeId> {
         let nodes = self.view.alive.iter().copied().chain([self.id]);
         nodes.filter(|node| self.is_alive(*node)).collect()
     }
 
-    /// Forces the membership to disk, after all that was asked for before.
+    /// Fsyncs the membership, after all earlier fsyncs.
     pub(super) fn store_membership(&mut self, after_write: Option<AfterWrite>) {
         let token = after_write.map(|after_write| self.register_write(after_write));
         let membership = Box::new(self.membership.clone());
@@ -185,7 +190,7 @@ impl Context {
             .push(Action::SyncMembership { membership, token });
     }
 
-    /// Forces a slot's promise and latest reign to disk.
+    /// Fsyncs a slot's promise and latest assignment.
     pub(super) fn sync_slot(&mut self, replica: &SlotReplica, after_write: AfterWrite) {
         let token = self.register_write(after_write);
         self.actions.push(Action::SyncPromise {
@@ -219,7 +224,7 @@ impl Context {
         }
     }
 
-    /// Sends when what has been written is on the disk.
+    /// Returns a continuation that sends `message` once its write is on disk.
     pub(super) fn send_after_write(
         &mut self,
         to: NodeId,
@@ -229,7 +234,7 @@ impl Context {
         AfterWrite::Send(to, slot, Box::new(message))
     }
 
-    /// Stores changes of a log; `then` happens once they, and all before them, are flushed.
+    /// Stores changes to a log. `after_write` runs once they and all earlier changes are flushed.
     pub(super) fn store(
         &mut self,
         slot: SlotNo,
@@ -257,7 +262,7 @@ impl Context {
         self.pending_writes.remove(&token)
     }
 
-    /// Whether neither the disk nor the others have something to say.
+    /// Returns whether no write is pending and the grace period after a pause is over.
     pub(super) fn has_no_pending_work(&self) -> bool {
         self.pending_writes.is_empty() && !self.in_resume_grace()
     }
@@ -266,7 +271,7 @@ impl Context {
         splitmix64(&mut self.rng_state)
     }
 
-    /// Whether a node is there and one of the cluster.
+    /// Returns whether a node is alive, not forgotten, and in the same cluster as this one.
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
         let is_foreign = |roster: &RosterId| roster.is_foreign_to(self.membership.roster_id());
         node == self.id
@@ -275,12 +280,12 @@ impl Context {
                 && !self.view.rosters.get(&node).is_some_and(is_foreign))
     }
 
-    /// Whether a start of a node is there.
+    /// Returns whether this particular boot of a node is alive.
     pub(super) fn is_boot_alive(&self, node: NodeId, boot: u64) -> bool {
         self.is_alive(node) && self.view.boots.get(&node) == Some(&boot)
     }
 
-    /// Takes the cluster for this from now on.
+    /// Replaces the cluster view, and recomputes the placement if it has changed.
     pub(super) fn set_view(&mut self, view: ClusterView) {
         if view != self.view {
             self.view = view;
@@ -288,7 +293,8 @@ impl Context {
         }
     }
 
-    /// Works out what would be too much to work out at every tick.
+    /// Recomputes the number of live voters and each slot's placement order, which are too costly
+    /// to compute at every tick.
     pub(super) fn recompute_placement(&mut self) {
         let alive = self.live_nodes().into_iter();
         self.live_voters = alive.filter(|node| self.is_voter(*node)).count() as u64;
@@ -298,8 +304,9 @@ impl Context {
         self.placement = orders.collect();
     }
 
-    /// Rule *voters*: the nodes that are to hold slots. Other ready nodes step in only if no voter
-    /// is ready. A version without agreed rosters takes its turn regardless, so it must be given one.
+    /// Rule *voters*: returns the nodes that may hold slots. Other ready nodes step in only if no
+    /// voter is ready. A node whose version lacks agreed rosters opens its slots regardless, so it
+    /// must be included.
     pub(super) fn eligible_nodes(&self) -> Vec<NodeId> {
         let ready = self.view.ready.iter().copied();
         let mut ready: Vec<NodeId> = ready.filter(|node| self.is_alive(*node)).collect();
@@ -314,7 +321,7 @@ impl Context {
         ready
     }
 
-    /// Ready nodes in the order in which they are to hold a slot.
+    /// Returns the eligible nodes for a slot in order of preference: owner first, then follower.
     pub(super) fn placement_order(&self, slot: SlotNo) -> &[NodeId] {
         self.placement
             .get(usize::from(slot))

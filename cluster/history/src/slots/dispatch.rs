@@ -1,10 +1,10 @@
-//! Dispatch of messages to the slots that they are for.
+//! Routes incoming messages to their handlers.
 
 use super::fetch::FetchedChunk;
 use super::{Action, NodeId, SlotMessage, SlotNo, Slots};
 
 impl Slots {
-    /// Says to itself what there is to say, and hands on what was appended.
+    /// Handles loopback messages and flushes new appends until no local work is left.
     pub(super) fn process_local_work(&mut self) {
         loop {
             while let Some((slot, message)) = self.context.loopback.pop_front() {

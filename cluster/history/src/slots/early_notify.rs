@@ -1,8 +1,8 @@
-//! What the owner tells the follower ahead of time: answers and events that are its to know once both
-//! have stored what they are about.
+//! Early notification: a fast path that saves the follower one round trip to the owner.
 //!
-//! The owner says it with the copy, once it has stored the entries itself. So the follower may act on it
-//! as soon as it has stored them, too, and neither waits for one more way there and back.
+//! Once the owner has stored entries, it sends the follower's responses and feed data along with
+//! them, before they are committed. The follower applies the notification as soon as it has stored
+//! the entries too, because both replicas then have them.
 
 use std::collections::VecDeque;
 
@@ -12,20 +12,21 @@ use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
 use super::{Action, EpochId, NodeId, Position, SlotMessage, SlotNo, SlotResponse, Slots};
 
-/// Copies of a slot that has a follower.
+/// Number of replicas of a slot that has a follower.
 const REPLICA_COUNT: u8 = 2;
 
-/// What an owner has said ahead, until its follower has what it is about.
+/// The owner's record of early notifications whose entries the follower has not acknowledged yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SentNotifications {
-    /// Who waits for entries up to here was told.
+    /// Sequence number up to which the follower's requests have been notified.
     notified_up_to: u64,
-    /// What may have to be said again.
+    /// Notifications that may need retransmission, each with the sequence number that it depends
+    /// on.
     unacked: VecDeque<(u64, SlotMessage)>,
 }
 
 impl SentNotifications {
-    /// The follower has all up to a number.
+    /// Drops the notifications that an acknowledgement up to `seq` covers.
     pub(super) fn on_acked(&mut self, seq: u64) {
         while self.unacked.front().is_some_and(|(up_to, _)| *up_to <= seq) {
             self.unacked.pop_front();
@@ -33,18 +34,19 @@ impl SentNotifications {
     }
 }
 
-/// What a follower has heard ahead, in order, until it has stored what that is about.
+/// Notifications that the follower queues, in order, until it has stored the entries that they
+/// depend on.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingNotifications {
     owner: NodeId,
     epoch: EpochId,
-    /// Up to here this node has stored what the owner has added.
+    /// Sequence number up to which this node has stored the owner's entries.
     stored_up_to: u64,
     queue: VecDeque<(u64, SlotMessage)>,
 }
 
 impl PendingNotifications {
-    /// What an owner said before the next one no longer matters: whoever waits for it asks again.
+    /// Discards the queue if the epoch is newer. Requests that were waiting in it are retried.
     fn switch_epoch(&mut self, owner: NodeId, epoch: EpochId) {
         if self.epoch < epoch {
             *self = Self {
@@ -55,7 +57,7 @@ impl PendingNotifications {
         }
     }
 
-    /// The first that waits for nothing more, if so much is stored.
+    /// Removes and returns the first message if its entries are at or below `stored`.
     fn pop_ready(&mut self, stored: u64) -> Option<SlotMessage> {
         let first = self.queue.front();
         let is_due = first.is_some_and(|(up_to, _)| *up_to <= stored);
@@ -63,12 +65,12 @@ impl PendingNotifications {
         first.flatten().map(|(_, message)| message)
     }
 
-    /// Up to which number something waits.
+    /// Returns the sequence number that the last queued message depends on.
     fn last_seq(&self) -> Option<u64> {
         self.queue.back().map(|(up_to, _)| *up_to)
     }
 
-    /// Whether something of a stream waits.
+    /// Returns whether a queued message belongs to the given feed stream.
     fn has_stream(&self, stream_id: u64) -> bool {
         self.queue.iter().any(|(_, message)| match message {
             SlotMessage::EarlyNotify { feed_data, .. } => feed_data
@@ -79,7 +81,8 @@ impl PendingNotifications {
         })
     }
 
-    /// The first entry that is still to be taken from the log.
+    /// Returns the lowest sequence number that a queued notification still has to read from the
+    /// log.
     pub(super) fn first_needed_seq(&self) -> Option<u64> {
         let feed_data = self.queue.iter().filter_map(|(_, message)| match message {
             SlotMessage::EarlyNotify { feed_data, .. } => feed_data.as_ref()?.2.first().copied(),
@@ -90,7 +93,7 @@ impl PendingNotifications {
 }
 
 impl OwnerState {
-    /// The follower, if it takes what is said ahead.
+    /// Returns the follower if it supports early notification.
     fn early_notify_target(&self, context: &Context) -> Option<NodeId> {
         let follower = self.follower();
         follower.filter(|it| context.view.early_notify_peers.contains(it))
@@ -98,7 +101,8 @@ impl OwnerState {
 }
 
 impl SlotReplica {
-    /// Whether the follower is to be told of something after a number, and takes that ahead.
+    /// Returns whether the follower supports early notification and waits for an entry above
+    /// `after`, as a requester or a subscriber.
     pub(super) fn needs_early_notify(&self, after: u64, context: &Context) -> bool {
         let Role::Owner(owner_state) = &self.role else {
             return false;
@@ -111,7 +115,8 @@ impl SlotReplica {
             || entries.any(|it| owner_state.feeds.will_send(follower, it))
     }
 
-    /// Tells the follower what it is to know of all that this node has stored.
+    /// Sends the follower its responses and feed data for all entries that this node has stored and
+    /// sent.
     pub(super) fn send_early_notify(&mut self, context: &mut Context) {
         let Role::Owner(owner_state) = &mut self.role else {
             return;
@@ -124,7 +129,7 @@ impl SlotReplica {
             owner_state.sent_and_stored(context.rules),
         );
         if up_to <= owner_state.acked_seq {
-            // It has said that it has all: what it is to know goes with the rest.
+            // The follower has acknowledged everything, so the regular commit path notifies it.
             return;
         }
         let position = Position { epoch, seq: up_to };
@@ -150,7 +155,7 @@ impl SlotReplica {
         }
     }
 
-    /// Says again what belongs to entries that are sent again.
+    /// Resends the notifications for entries that are being retransmitted.
     pub(super) fn resend_early_notify(&self, context: &mut Context) {
         if let Role::Owner(owner_state) = &self.role
             && let Some(follower) = owner_state.follower()
@@ -163,7 +168,7 @@ impl SlotReplica {
 }
 
 impl Slots {
-    /// The owner says what this node may act on once it has stored everything up to a number.
+    /// Queues the owner's notification until this node has stored the entries that it depends on.
     pub(super) fn on_early_notify(
         &mut self,
         from: NodeId,
@@ -184,7 +189,7 @@ impl Slots {
         }
     }
 
-    /// The next of a stream, which must not overtake what was said ahead of it.
+    /// Handles feed data, which must not overtake queued notifications of the same stream.
     pub(super) fn on_feed_data(&mut self, from: NodeId, slot: SlotNo, feed_data: SlotMessage) {
         let pending = &mut self.replicas[usize::from(slot)].pending_notifications;
         match (&feed_data, pending.last_seq()) {
@@ -195,7 +200,7 @@ impl Slots {
         }
     }
 
-    /// An answer, which must not overtake the event that it is about.
+    /// Handles a response, which must not overtake the delivery of its event.
     pub(super) fn on_response(&mut self, slot: SlotNo, request_id: u64, response: SlotResponse) {
         let pending = self
             .replicas
@@ -215,7 +220,8 @@ impl Slots {
         self.handle_response(request_id, response);
     }
 
-    /// This node has stored what an owner has added, up to a number.
+    /// Acknowledges the entries that this follower has stored up to `seq`, and applies the
+    /// notifications that waited for them.
     pub(super) fn on_replica_stored(
         &mut self,
         owner: NodeId,
@@ -233,7 +239,7 @@ impl Slots {
         }
     }
 
-    /// Acts on all that no longer waits.
+    /// Applies the queued messages whose entries are stored.
     fn apply_ready_notifications(&mut self, slot: SlotNo) {
         loop {
             let replica = &mut self.replicas[usize::from(slot)];
@@ -278,14 +284,16 @@ impl Slots {
             position,
             quorum_committed,
         });
-        // Whoever is answered may count on the listeners of its own node having it.
+        // Deliver before responding: a requester may rely on its own node's subscribers having the
+        // event.
         let log = &self.replicas[usize::from(slot)].log;
         let feed_data = feed_data.and_then(|(stream, nth, entries)| {
             let readable = |seq| log.entries.get(seq).filter(|entry| !entry.is_stub());
             let entries = entries.iter().map(|seq| readable(seq).cloned());
             Some((stream, nth, entries.collect::<Option<_>>()?))
         });
-        // What is trimmed by now leaves a gap in the stream, which is noticed.
+        // An entry that was trimmed meanwhile leaves a gap in the stream, which the subscriber
+        // detects.
         if let Some((stream, index, entries)) = feed_data {
             let feed_data = SlotMessage::FeedData {
                 stream,

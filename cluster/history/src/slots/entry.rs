@@ -1,4 +1,4 @@
-//! Entries of a slot's log, and the clients' records that they make up.
+//! Log entries, and the recovery records that some of them carry.
 
 use std::collections::BTreeMap;
 
@@ -8,51 +8,53 @@ use super::{MAX_EPOCHS, NodeId, Position};
 
 /// A slot's number.
 pub type SlotNo = u8;
-/// A room's name, with whatever else tells it apart: opaque here.
+/// Opaque key of a room: its name and anything else that distinguishes it, such as its namespace.
 pub type Room = Bytes;
-/// The secret name under which a connection's client may come back.
+/// Socket.IO's private session id: the secret with which a client recovers its connection state.
 pub type Pid = Bytes;
 
-/// After so many epochs of a slot records that name places in it are written again. Few in tests, so
-/// that it happens.
+/// Number of epochs of a slot after which records with positions in it are rewritten. Low in tests,
+/// so that renewal occurs there.
 pub(super) const RENEW_AFTER_EPOCHS: u64 = if cfg!(test) { 3 } else { MAX_EPOCHS as u64 / 4 };
 
-/// The longest name of a room, with whatever else tells it apart: it is part of a key in the store.
+/// Maximum length of a room's key, which becomes part of a key in the store.
 pub const MAX_NAME_BYTES: usize = 2048;
 
-/// The most that an event may have, its id included: it is a row in the store.
+/// Maximum size of an event including its id. An event is stored as one row.
 pub(crate) const MAX_EVENT_BYTES: usize = 8 << 20;
 
-/// Ends the id of an emit to many rooms. Each room has a *copy*, with the same id, and whoever is in
-/// several of the rooms is to have one of them. Other ids are ASCII, so none ends so by chance.
+/// Suffix of the id of an emit to many rooms. Each room gets a *copy* with the same id, and a
+/// client in several of the rooms must receive only one. Other ids are ASCII, so none ends with
+/// this by accident.
 pub const MULTI_ROOM_SUFFIX: &str = "…";
 
-/// First byte of the id of a gap. No emit's id has it, as those are UTF-8.
+/// First byte of a gap's id. Emit ids are UTF-8 and never contain it.
 pub(super) const GAP_PREFIX: u8 = 0xff;
 
 /// One entry of a slot's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place, which nothing else ever has.
+    /// Unique position of the entry.
     pub position: Position,
-    /// When the owner took it, unix milliseconds: for trimming by age.
+    /// Time at which the owner appended the entry, in Unix milliseconds. Used for trimming by age.
     pub appended_at_ms: u64,
-    /// What it says.
+    /// The event or record change.
     pub body: EntryBody,
 }
 
 impl Entry {
-    /// Whether it only keeps an id known.
+    /// Returns whether this is a trimmed event that remains only to deduplicate its id.
     pub fn is_stub(&self) -> bool {
         matches!(&self.body, EntryBody::Event { payload: None, .. })
     }
 
-    /// Whether it stands for events of its room that were lost, rather than for an event.
+    /// Returns whether this is a gap: a marker for events of its room that were lost.
     pub(crate) fn is_gap(&self) -> bool {
         matches!(&self.body, EntryBody::Event { id, .. } if id.first() == Some(&GAP_PREFIX))
     }
 
-    /// If it is a copy of an emit to many rooms: its room, and the emit's id. See [`MANY`].
+    /// Returns the room and the emit's id if this is a copy of a multi-room emit. See
+    /// [`MULTI_ROOM_SUFFIX`].
     pub fn multi_room_copy(&self) -> Option<(&Room, &Bytes)> {
         match &self.body {
             EntryBody::Event { room, id, .. } if id.ends_with(MULTI_ROOM_SUFFIX.as_bytes()) => {
@@ -62,39 +64,39 @@ impl Entry {
         }
     }
 
-    /// Whether it is an event of a room.
+    /// Returns whether this is an event of `room`.
     pub fn is_in_room(&self, room: &Room) -> bool {
         matches!(&self.body, EntryBody::Event { room: of, .. } if of == room)
     }
 
-    /// The bytes that it takes in a message.
+    /// Returns the entry's size on the wire.
     pub fn encoded_len(&self) -> usize {
         POSITION_BYTES + U64_BYTES + self.body.encoded_len()
     }
 }
 
-/// Bytes of a number, of a position, and of the length of a text.
+/// Encoded sizes of a number, a position and a length prefix.
 const U64_BYTES: usize = 8;
 const POSITION_BYTES: usize = 3 * U64_BYTES;
 const LEN_PREFIX_BYTES: usize = 4;
 
-/// What an entry says.
+/// The content of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryBody {
-    /// An event of a room.
+    /// An event emitted to a room.
     Event {
-        /// The room.
+        /// Room that the event was emitted to.
         room: Room,
         /// The emit's idempotency key.
         id: Bytes,
-        /// The event; none once the entry has been trimmed and only keeps its id known.
+        /// The encoded event, or `None` once the entry is trimmed to a stub.
         payload: Option<Bytes>,
     },
-    /// A connection's record is this now, or is gone.
+    /// A write or deletion of a connection's recovery record.
     Record {
-        /// The connection.
+        /// Private session id of the record.
         pid: Pid,
-        /// Its record.
+        /// The new record, or `None` if it is deleted.
         record: Option<RecoveryRecord>,
     },
 }
@@ -117,36 +119,38 @@ impl EntryBody {
     }
 }
 
-/// A connection of some boot of a node; unique.
+/// Uniquely identifies the connection that owns a recovery record. Only that connection may change
+/// the record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordOwner {
-    /// The node.
+    /// Node that holds the connection.
     pub node: NodeId,
-    /// Which start of the node.
+    /// Boot of that node.
     pub boot: u64,
-    /// The connection, in that boot.
+    /// Number of the connection within that boot.
     pub connection: u64,
 }
 
-/// What must be known of a connection to restore it.
+/// The state needed to restore a client's connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryRecord {
-    /// The connection that holds it now.
+    /// Connection that currently owns the record.
     pub record_owner: RecordOwner,
-    /// Rises with each change that a home makes, and when another takes it over.
+    /// Increases with each change and each takeover.
     pub version: u64,
-    /// The recoverable rooms that it is in, and up to where each log was when it joined.
+    /// The client's recoverable rooms, each with its slot and the position after which the client
+    /// is owed events.
     pub rooms: BTreeMap<Room, (SlotNo, Position)>,
-    /// An offset of an earlier pid, which says nothing about this connection.
+    /// An offset issued under an earlier pid, which is ignored if the client presents it.
     pub stale_offset: Option<Bytes>,
-    /// Since when no connection holds it, unix milliseconds.
+    /// Time at which the client disconnected, in Unix milliseconds. `None` while it is connected.
     pub released_at_ms: Option<u64>,
-    /// User, session, other rooms: opaque here.
+    /// Opaque data of the daemon: user, session and other rooms.
     pub data: Bytes,
 }
 
 impl RecoveryRecord {
-    /// The bytes that it takes in a message.
+    /// Returns the record's size on the wire.
     pub fn encoded_len(&self) -> usize {
         let rooms = self
             .rooms
@@ -168,7 +172,8 @@ impl RecoveryRecord {
             + self.data.len()
     }
 
-    /// Whether places in it are named by much later epochs than in an older one.
+    /// Returns whether any room's position is at least `RENEW_AFTER_EPOCHS` epochs away from that
+    /// in `older`.
     pub(super) fn is_renewal_of(&self, older: &Self) -> bool {
         self.rooms.iter().any(|(room, (_, position))| {
             let was = older.rooms.get(room);
@@ -177,20 +182,21 @@ impl RecoveryRecord {
         })
     }
 
-    /// A home takes it over.
+    /// Transfers the record to another connection and returns the previous owner.
     pub(super) fn transfer_to(&mut self, record_owner: RecordOwner) -> RecordOwner {
-        // It goes on from there: what an earlier home asked for may come again, and be late.
+        // The version keeps increasing across owners, so that a late write of an earlier owner is
+        // recognized.
         self.version += 1;
         self.released_at_ms = None;
         std::mem::replace(&mut self.record_owner, record_owner)
     }
 }
 
-/// A record and the number of the entry that made it so.
+/// A recovery record with the sequence number of its last write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredRecord {
-    /// The record.
+    /// Current content of the record.
     pub record: RecoveryRecord,
-    /// The entry's number.
+    /// Sequence number of the entry that wrote it.
     pub seq: u64,
 }

@@ -1,7 +1,7 @@
-//! Feeding committed entries to nodes that have listeners: the owner's side.
+//! The owner's side of feeds: streams of committed entries to nodes with subscribers.
 //!
-//! What does not fit into one message is asked for piece by piece, so that a listener that is far
-//! behind gets no more at a time than it takes, and the owner need not keep it: the log has it.
+//! A backlog that exceeds one message is pulled chunk by chunk. This gives a lagging subscriber
+//! backpressure, and the owner needs no buffer because the entries are in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,46 +13,47 @@ use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
 use super::{Entry, EntryBody, EpochId, NodeId, Position, Room, SlotMessage, SlotNo};
 
-/// One node that listens.
+/// The feed to one subscriber node.
 #[derive(Clone, Debug, Default)]
 struct OutboundFeed {
     stream: u64,
-    /// How many messages were sent.
+    /// Number of messages sent on this stream.
     sent_count: u64,
-    /// How many changes of its rooms were made.
+    /// Number of `FeedChange` messages applied.
     change_count: u64,
     rooms: BTreeSet<Room>,
-    /// Everything of the rooms up to here was sent.
+    /// Position up to which all entries of the rooms were sent.
     position: Position,
-    /// There is more, and the listener must ask for it.
+    /// Whether a backlog remains that the subscriber must request with `FeedMore`.
     is_behind: bool,
 }
 
-/// What one message of a feed brings.
+/// The content of one `FeedData` message.
 #[derive(Default)]
 struct FeedChunk {
-    /// Rooms that cannot go on from where they were.
+    /// Rooms that cannot resume from the subscriber's position.
     interrupted: Vec<Room>,
     entries: Vec<Arc<Entry>>,
-    /// A room that is fed from here on.
+    /// A room whose feed starts with this message.
     added: Option<Room>,
-    /// Whether the listener must ask for the rest.
+    /// Whether the subscriber must request the remaining backlog.
     has_more: bool,
 }
 
 impl OutboundFeed {
-    /// Whether an entry is fed.
+    /// Returns whether an entry is a readable event of a subscribed room.
     fn includes(&self, entry: &Entry) -> bool {
         let is_in = |room| self.rooms.contains(room) && !entry.is_stub();
         matches!(&entry.body, EntryBody::Event { room, .. } if is_in(room))
     }
 
-    /// Whether all up to here was sent, if ahead of time.
+    /// Returns whether everything up to this position was sent, possibly by early notification.
     fn has_sent(&self, up_to: Position) -> bool {
         self.position.epoch == up_to.epoch && self.position.seq >= up_to.seq
     }
 
-    /// Sends the next piece, if there is anything to say.
+    /// Sends the next chunk of entries up to `commit`, if there are any or the subscriber expects a
+    /// reply.
     fn send_next_chunk(
         &mut self,
         node: NodeId,
@@ -106,27 +107,27 @@ impl OutboundFeed {
     }
 }
 
-/// All nodes that listen to a slot.
+/// The feeds of one slot to all its subscriber nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FeedSenders {
     by_node: BTreeMap<NodeId, OutboundFeed>,
 }
 
 impl FeedSenders {
-    /// Which streams there are, and how much was sent on each.
+    /// Returns the subscriber, stream id and number of sent messages of each feed.
     pub(super) fn streams(&self) -> impl Iterator<Item = (NodeId, u64, u64)> + '_ {
         let feeds = self.by_node.iter();
         feeds.map(|(node, feed)| (*node, feed.stream, feed.sent_count))
     }
 
-    /// Whether an entry is fed to a node.
+    /// Returns whether a node's feed is caught up and includes this entry.
     pub(super) fn will_send(&self, node: NodeId, entry: &Entry) -> bool {
         let feed = self.by_node.get(&node);
         feed.is_some_and(|feed| !feed.is_behind && feed.includes(entry))
     }
 
-    /// The next message for a node that has the log up to a position: its stream, its number, and
-    /// those of the entries; none if there is none for it.
+    /// Advances the follower's feed for an early notification. Returns the stream id, the message
+    /// index and the entries' sequence numbers, or `None` if there is nothing to send.
     pub(super) fn next_early_chunk(
         &mut self,
         node: NodeId,
@@ -172,7 +173,7 @@ impl SlotReplica {
             return;
         }
         if let Some(after) = after.filter(|after| after.epoch == epoch) {
-            // A follower that was fed ahead has what it was fed.
+            // A follower that delivered entries by early notification has stored them.
             self.on_replicate_ack(from, epoch, after.seq, context);
         }
         let commit = self.commit_position();
@@ -189,7 +190,7 @@ impl SlotReplica {
                 _ => interrupted.push(room),
             }
         }
-        // New rooms are fed from where the first piece ends.
+        // New rooms start where the first chunk ends.
         let position = after.filter(|_| !old.is_empty()).unwrap_or(commit);
         let mut feed = OutboundFeed {
             stream,
@@ -204,7 +205,7 @@ impl SlotReplica {
         }
     }
 
-    /// The listener has room for more.
+    /// Handles a subscriber's request for the next chunk of its backlog.
     pub(super) fn on_feed_more(
         &mut self,
         from: NodeId,
@@ -222,7 +223,7 @@ impl SlotReplica {
         if feed.stream != stream || feed.sent_count != index || !feed.is_behind {
             return;
         }
-        // Trimmed before it was sent.
+        // Interrupt rooms whose entries were trimmed before they were sent.
         let (log, after) = (&self.log, feed.position);
         let lacks = |room: &&Room| log.check_position(room, after, commit.seq).is_err();
         let interrupted: Vec<Room> = feed.rooms.iter().filter(lacks).cloned().collect();
@@ -247,7 +248,8 @@ impl SlotReplica {
             return;
         };
         if feed.stream != stream || feed.change_count != index {
-            // Late, repeated, or after one that was lost; the listener notices.
+            // The change is late, duplicated, or follows a lost one. The subscriber times out and
+            // reopens.
             return;
         }
         feed.change_count += 1;
@@ -273,7 +275,7 @@ impl SlotReplica {
         }
     }
 
-    /// Feeds what was committed.
+    /// Sends newly committed entries on all feeds that are caught up.
     pub(super) fn feed(&mut self, context: &mut Context) {
         let mut commit = self.commit_position();
         if !context.rules.is_enabled(Rule::FeedOnlyCommitted) {
@@ -289,7 +291,7 @@ impl SlotReplica {
         }
     }
 
-    /// Up to where this owner's log can be read.
+    /// Returns the position up to which this owner's log is committed.
     fn commit_position(&self) -> Position {
         match &self.role {
             Role::Owner(owner_state) => Position {

@@ -1,16 +1,16 @@
-//! Fetching a log from another node, piece by piece.
+//! Fetches a log snapshot from another node, chunk by chunk.
 //!
-//! Whoever serves it has promised the epoch, so that its log does not change meanwhile but for what
-//! is trimmed: that is why entries come first, then up to where rooms are trimmed.
+//! The source has promised the epoch, so its log changes during the transfer only by trimming.
+//! Entries are therefore sent before the trim watermarks.
 
 use super::context::Context;
 use super::log::{LogSnapshot, SlotLog, SnapshotCursor};
 use super::{EpochId, NodeId, SlotMessage, SlotNo};
 
-/// How often what is not answered is asked again.
+/// Interval at which an unanswered request is resent.
 const RESEND_INTERVAL_MS: u64 = 250;
 
-/// What came so far, and where to go on.
+/// A fetch in progress: the chunks received so far, and where to continue.
 #[derive(Clone, Debug)]
 pub(super) struct LogFetch {
     epoch: EpochId,
@@ -18,35 +18,35 @@ pub(super) struct LogFetch {
     snapshot: LogSnapshot,
     cursor: Option<SnapshotCursor>,
     requested_at_ms: u64,
-    /// When the last piece came.
+    /// Time at which the last chunk arrived, or the fetch started.
     pub(super) last_chunk_at_ms: u64,
 }
 
-/// A piece of the log that is fetched.
+/// One received chunk of a log snapshot.
 #[derive(Debug)]
 pub(super) struct FetchedChunk {
-    /// Where it goes on from: what was asked for.
+    /// The cursor of the request that this chunk answers.
     pub(super) requested: Option<SnapshotCursor>,
     pub(super) snapshot: LogSnapshot,
-    /// Where the next piece goes on; none if this is the last one.
+    /// Start of the next chunk, or `None` if this is the last.
     pub(super) cursor: Option<SnapshotCursor>,
 }
 
-/// What a piece made of it.
+/// Result of adding a chunk to a fetch.
 #[derive(Debug)]
 pub(super) enum FetchProgress {
-    /// It is one that came before, or was not asked for.
+    /// The chunk is a duplicate or was not requested.
     Duplicate,
-    /// It is of another log than those before.
+    /// The chunk is from a different log than the earlier ones.
     SourceChanged,
-    /// More must come.
+    /// More chunks follow.
     Partial,
-    /// This is all.
+    /// The snapshot is complete.
     Complete(LogSnapshot),
 }
 
 impl LogFetch {
-    /// Asks for the first piece.
+    /// Starts a fetch by requesting the first chunk.
     pub(super) fn start(
         slot: SlotNo,
         epoch: EpochId,
@@ -70,7 +70,7 @@ impl LogFetch {
         self.epoch
     }
 
-    /// Asks for the next piece.
+    /// Requests the next chunk.
     fn request_next(&mut self, slot: SlotNo, log: &SlotLog, context: &mut Context) {
         self.requested_at_ms = context.now.monotonic_ms;
         let message = SlotMessage::Fetch {
@@ -88,7 +88,7 @@ impl LogFetch {
         }
     }
 
-    /// Takes a piece, and asks for the next.
+    /// Adds a chunk to the snapshot, and requests the next one if any remain.
     pub(super) fn on_chunk(
         &mut self,
         slot: SlotNo,

@@ -1,4 +1,4 @@
-//! The follower of an epoch: how it becomes one, and takes what the owner appends.
+//! The follower's side of an epoch: catching up with the opener, then storing the owner's entries.
 
 use std::sync::Arc;
 
@@ -10,19 +10,19 @@ use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
 use super::{Entry, EntryBody, EpochId, LogWrite, NodeId, SlotMessage, StoredRecord};
 
-/// How long the opener may be silent.
+/// Time without a chunk from the opener after which a catch-up is abandoned.
 const CATCH_UP_TIMEOUT_MS: u64 = 3000;
 
-/// What is fetched to follow an epoch.
+/// State of a node that is fetching the opener's log in order to become the follower.
 #[derive(Clone, Debug)]
 pub(super) struct CatchUp {
     fetch: LogFetch,
-    /// Who may have what the opener has not.
+    /// Nodes that may have older entries that the opener lacks.
     backfill_sources: Vec<NodeId>,
 }
 
 impl SlotReplica {
-    /// Rule *follow*: is to become the follower.
+    /// Rule *follow*: handles the opener's request to become the follower.
     pub(super) fn on_follow(
         &mut self,
         from: NodeId,
@@ -31,7 +31,7 @@ impl SlotReplica {
         context: &mut Context,
     ) {
         if matches!(self.role, Role::Following(own) if own == epoch) {
-            // Asked again. The first answer may be lost, and entries may have come since.
+            // A retry: the first reply may have been lost, and entries may have arrived since.
             let after_write =
                 context.send_after_write(from, self.slot, SlotMessage::Followed { epoch });
             return context.store(self.slot, Vec::new(), Some(after_write));
@@ -47,7 +47,7 @@ impl SlotReplica {
             return;
         }
         if self.log.chain.contains_epoch(epoch) {
-            // Late: it has gone on from there.
+            // A late duplicate: the log already has this epoch.
             return;
         }
         let fetch = LogFetch::start(self.slot, epoch, from, &self.log, context);
@@ -57,7 +57,7 @@ impl SlotReplica {
         }));
     }
 
-    /// A piece of what it lacks.
+    /// Handles a chunk of the opener's log.
     pub(super) fn on_catch_up_chunk(
         &mut self,
         from: NodeId,
@@ -82,7 +82,7 @@ impl SlotReplica {
         }
     }
 
-    /// Has all that it needs.
+    /// Adopts the opener's log, and confirms the follower role once that is stored.
     fn become_follower(
         &mut self,
         owner: NodeId,
@@ -96,7 +96,7 @@ impl SlotReplica {
             snapshot.records = self.log.records.clone().into_iter().collect();
         }
         if snapshot.chain.0.len() == 1 {
-            // A cut, on which nothing goes on.
+            // The opener has reset the history, so nothing of the old log remains.
             self.log.reset_history(snapshot.end_seq, &mut writes);
         }
         self.log.adopt(
@@ -113,14 +113,14 @@ impl SlotReplica {
         context.store(self.slot, writes, Some(after_write));
     }
 
-    /// The opener does not serve it any more.
+    /// Abandons the catch-up for an epoch whose opener no longer serves it.
     pub(super) fn abort_catch_up(&mut self, epoch: EpochId) {
         if matches!(&self.role, Role::CatchingUp(catch_up) if catch_up.fetch.epoch() == epoch) {
             self.role = Role::None;
         }
     }
 
-    /// Asks again for what does not come, for a while.
+    /// Resends an unanswered fetch, or abandons the catch-up after `CATCH_UP_TIMEOUT_MS`.
     pub(super) fn retry_catch_up(&mut self, context: &mut Context) {
         let Role::CatchingUp(catch_up) = &mut self.role else {
             return;
@@ -132,7 +132,7 @@ impl SlotReplica {
         }
     }
 
-    /// The owner's next entries.
+    /// Appends the owner's entries, and acknowledges them once they are flushed.
     pub(super) fn on_replicate(
         &mut self,
         from: NodeId,
@@ -155,7 +155,7 @@ impl SlotReplica {
             );
         }
         if prev > self.log.end_seq && context.rules.is_enabled(Rule::ReplicateContiguously) {
-            // Something is under way, or lost: the owner sends again.
+            // Earlier entries are in flight or lost. The owner retransmits them.
             return;
         }
         let (mut writes, before) = (Vec::new(), self.log.end_seq);
@@ -183,7 +183,7 @@ impl SlotReplica {
     }
 }
 
-/// What an entry changes in the table of records, as it is stored.
+/// Adds the write that updates the stored record table, if the entry changes a record.
 pub(super) fn push_record_write(entry: &Entry, writes: &mut Vec<LogWrite>) {
     if let EntryBody::Record { pid, record } = &entry.body {
         let seq = entry.position.seq;

@@ -1,4 +1,4 @@
-//! Hand-over: a draining node learns from its successors when they no longer need it.
+//! Handover: a draining node learns from its successors when they no longer need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,32 +10,34 @@ use super::{NodeId, SlotMessage, SlotNo, Slots};
 
 /// Interval at which the successors are queried.
 const QUERY_INTERVAL_MS: u64 = 200;
-/// Time for which successors are awaited that fell silent without draining.
+/// Time to wait for successors that went silent without draining.
 const SILENT_SUCCESSOR_TIMEOUT_MS: u64 = 10_000;
 /// Time without a request for entries after which a successor that cannot report is assumed to have
 /// all of them.
 const LEGACY_QUIET_MS: u64 = 1000;
 
-/// The state of this node's hand-over.
+/// The state of this node's handover.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Handover {
-    /// From this time on the node leaves the roster unfinished, rather than break the quorum.
+    /// Time after which the node leaves the roster with slots still pending, rather than break the
+    /// quorum.
     overdue_at_ms: u64,
     queried_at_ms: Option<u64>,
     /// When a peer last fetched entries.
     served_at_ms: u64,
     reports: BTreeMap<NodeId, HoldingsReport>,
-    /// Nodes that were ready during the hand-over and did not drain since, with when they last were.
+    /// Nodes that were ready during the handover and have not drained since, each with the time at
+    /// which it was last ready.
     successors: BTreeMap<NodeId, u64>,
     progress: HandoverProgress,
 }
 
-/// The remaining work of a hand-over.
+/// The remaining work of a handover.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HandoverProgress {
     /// Slots whose history the remaining nodes may not have in full.
     pub slots: Vec<SlotNo>,
-    /// Events in the history that this node has of those slots.
+    /// Number of events that this node has in those slots.
     pub events: usize,
     /// Rooms with events that were accepted without a quorum, and that no quorum has seen since.
     pub unconfirmed_rooms: usize,
@@ -46,8 +48,8 @@ pub struct HandoverProgress {
 }
 
 impl Slots {
-    /// Starts the hand-over unless it has begun. It has until `deadline_ms`. The node must no longer
-    /// be ready.
+    /// Starts the handover, to finish by `deadline_ms`, unless it has already started. The node
+    /// must no longer be ready.
     pub(crate) fn start_handover(&mut self, deadline_ms: u64) {
         let now_ms = self.context.now.monotonic_ms;
         self.context.is_idle = false;
@@ -71,7 +73,7 @@ impl Slots {
     }
 
     pub(super) fn on_holdings_query(&mut self, from: NodeId, is_leaving: bool) {
-        // Gossip may go from `ready` to `left` without a word of draining in between.
+        // Gossip may go from `ready` to `left` without showing the draining state in between.
         if let Some(boot) = self.context.view.boots.get(&from) {
             self.draining.insert(from, *boot);
         }
@@ -142,7 +144,7 @@ impl Handover {
         ready
     }
 
-    /// Rule *hand-over*.
+    /// Rule *hand-over*: computes the remaining work.
     fn assess(
         &self,
         ready: &BTreeSet<NodeId>,
@@ -150,7 +152,7 @@ impl Handover {
         context: &Context,
     ) -> HandoverProgress {
         let unconfirmed_rooms = replicas.iter().map(|it| it.unconfirmed.len()).sum();
-        // If all nodes drain, nobody takes over, and each keeps its history on its disk.
+        // If all nodes are draining, none takes over, and each keeps its history on its own disk.
         let has_successors = !self.successors.is_empty();
         let can_reach_quorum = context.has_quorum() && ready.len() > 1;
         let pending = replicas.iter().filter(|replica| {
@@ -212,7 +214,8 @@ impl Handover {
             Some(follower) => report_of(follower).is_some(),
             None => ready.len() == 1,
         };
-        // Without the latest reign in its log, this node cannot help the slot to be kept.
+        // Without the latest assignment's epoch in its log, this node cannot help the slot regain a
+        // quorum.
         let latest = replica.assignment.as_ref();
         let has_assignment =
             latest.is_some_and(|assignment| replica.log.chain.contains_epoch(assignment.epoch));
@@ -236,7 +239,7 @@ impl Handover {
         }
         let sizes = self.reports.values().map(|report| report.cluster_size);
         let size = sizes.fold(context.settings.cluster_size, u64::max);
-        // Successors that are no voters yet are about to be promoted.
+        // Successors that are not voters yet are about to be promoted.
         let voters = context.membership.voters.union(ready).count() as u64;
         let can_agree = own.is_agreed() || ready.len() as u64 >= size;
         can_agree && voters > size && context.rules.is_enabled(Rule::AwaitRemoval)
@@ -244,7 +247,7 @@ impl Handover {
 }
 
 impl SlotReplica {
-    /// This node's role in the slot, if it has one and needs no more entries from others.
+    /// Returns this node's role in the slot, if it has one and its backfill is complete.
     fn held_slot(&self) -> Option<HeldSlot> {
         let (epoch, follower, quorum_committed) = match &self.role {
             Role::Owner(owner_state) => (

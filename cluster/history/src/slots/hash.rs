@@ -1,29 +1,30 @@
-//! Hashes: which slot a room belongs to, and which nodes are to hold a slot.
+//! Hash functions that map rooms to slots, and slots to their preferred nodes.
 
 use sha2::{Digest, Sha256};
 
 use super::{NodeId, SlotNo};
 use tidings_cluster::hash::{mix64, stable_hash};
 
-/// The part of a room's name that decides its slot: what follows the first colon, else all of it.
+/// Returns the part of a room's name that determines its slot: the text after the first colon, or
+/// the whole name.
 fn tag(room: &str) -> &str {
     room.split_once(':').map_or(room, |(_, tag)| tag)
 }
 
-/// The slot of a room: the first byte of SHA-256 over its tag in UTF-8.
+/// Returns a room's slot: the first byte of the SHA-256 of its tag in UTF-8.
 ///
-/// Stored cursors and other nodes rely on it: it may never change.
+/// Stored cursors and other nodes depend on this function, so it must never change.
 pub fn slot_of(room: &str) -> SlotNo {
     slot_of_tag(tag(room))
 }
 
-/// The slot of a tag. Records of a user are in that of the user's id, which is that of
-/// `portfolio:{id}` and `trades:{id}`, too: one owner to ask.
+/// Returns a tag's slot. A user's records are stored in the slot of the user's id, as are
+/// `portfolio:{id}` and `trades:{id}`, so that recovery needs only one owner.
 pub fn slot_of_tag(tag: &str) -> SlotNo {
     Sha256::digest(tag)[0]
 }
 
-/// Nodes in the order in which they are to hold a slot (rendezvous hashing).
+/// Sorts nodes by their preference to hold a slot, using rendezvous hashing.
 pub(crate) fn rendezvous(slot: SlotNo, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
     let weight = |node: &NodeId| {
         let mut bytes = [0; 9];
@@ -60,7 +61,7 @@ mod tests {
         for slot in 0..=255 {
             let order = rendezvous(slot, nodes);
             firsts[order[0].0 as usize] += 1;
-            // Without the first, the others keep their order.
+            // Removing the first node leaves the order of the others unchanged.
             assert_eq!(rendezvous(slot, order[1..].iter().copied()), order[1..]);
         }
         assert!(firsts[1..].iter().all(|count| *count > 50), "{firsts:?}");

@@ -1,12 +1,11 @@
-//! Heartbeats of owners: one message per node for all slots, so that a loss is noticed where
-//! nothing else is said.
+//! Heartbeats from owners to followers and subscribers, so that lost messages are detected on idle
+//! slots. One message per peer covers all slots.
 
 use std::collections::BTreeMap;
 
 use super::replica::Role;
 use super::{EpochId, NodeId, SlotMessage, SlotNo, Slots};
 
-/// How often.
 const HEARTBEAT_INTERVAL_MS: u64 = 1000;
 
 impl Slots {
@@ -45,7 +44,8 @@ impl Slots {
         }
     }
 
-    /// A follower that does not follow any more says so, though nothing is appended.
+    /// Rejects each epoch that this node no longer follows, so that the owner finds out even
+    /// without appends.
     pub(super) fn on_owner_heartbeat(&mut self, from: NodeId, slots: Vec<(SlotNo, EpochId)>) {
         for (slot, epoch) in slots {
             let Some(replica) = self.replicas.get(usize::from(slot)) else {

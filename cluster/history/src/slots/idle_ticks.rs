@@ -1,12 +1,11 @@
-//! Rest between ticks: when time alone changes nothing soon, a node need not look at all slots ten
-//! times a second.
+//! Idle detection: a node without pending work need not visit all slots ten times a second.
 
 use super::Slots;
 use super::context::PAUSE_THRESHOLD_MS;
 use super::replica::{Role, SlotReplica};
 use super::subscriber::FeedSubscriber;
 
-/// How long after a tick the next one may come while a node rests, in milliseconds.
+/// Maximum interval between ticks while the node is idle.
 pub(crate) const IDLE_TICK_INTERVAL_MS: u64 = 500;
 const _: () = assert!(
     IDLE_TICK_INTERVAL_MS < PAUSE_THRESHOLD_MS,
@@ -14,13 +13,13 @@ const _: () = assert!(
 );
 
 impl Slots {
-    /// Whether nothing was under way at the last tick. Unless something happens, the next one may then come
-    /// [`REST_MS`] after it.
+    /// Returns whether no work was pending at the last tick and nothing has happened since. The
+    /// next tick may then wait for [`IDLE_TICK_INTERVAL_MS`].
     pub(crate) fn is_idle(&self) -> bool {
         self.context.is_idle
     }
 
-    /// The same for what is no slot's own.
+    /// Returns whether no request, handover, write or subscription is pending.
     pub(super) fn has_no_pending_work(&self) -> bool {
         self.pending_requests.is_empty()
             && self.handover.is_none()
@@ -33,12 +32,12 @@ impl Slots {
 }
 
 impl SlotReplica {
-    /// Whether nothing is under way with the slot.
+    /// Returns whether the slot has no pending work.
     pub(super) fn is_idle(&self) -> bool {
         let is_idle = match &self.role {
             Role::None | Role::Following(_) => true,
             Role::CatchingUp(_) | Role::Opening(_) => false,
-            // All has been kept and told.
+            // Every entry is committed and acknowledged.
             Role::Owner(owner_state) => owner_state.commit_seq == self.log.end_seq,
         };
         is_idle && self.due_since_ms.is_none() && self.backfill.is_none()

@@ -2,45 +2,47 @@
 
 use std::cmp::Ordering;
 
-/// A node's name where rooms are recoverable: random, stored with the data; a wiped store is a new
-/// one.
+/// Random id of a node, stored with its data. Wiping the store creates a new id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// Nothing that is counted gets there. A higher number is damage, and must not make sums overflow.
+/// Upper bound for sequence numbers and counters. Higher values are treated as corruption, so that
+/// sums cannot overflow.
 pub(super) const MAX_SEQ: u64 = 1 << 62;
 
-/// An epoch's name: one reign over a slot.
+/// Identifies an epoch: one period of ownership of a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EpochId {
-    /// Above every counter that its opener had seen.
+    /// Greater than every counter that the epoch's opener had seen.
     pub counter: u64,
-    /// Tells apart two epochs that were opened without knowledge of each other.
+    /// Distinguishes epochs that were opened concurrently with the same counter.
     pub random: u64,
 }
 
-/// A node's statement that it owns a slot.
+/// A node's claim that it owns a slot.
 ///
-/// Rule *prefer*: the greatest claim counts, and the order of the fields puts a kept epoch above all
-/// that are not. A side without a quorum may have counted higher, but its branch is about to be dropped.
+/// Rule *prefer*: the greatest claim wins, and the field order ranks a quorum-committed epoch above
+/// all others. A side without a quorum may have reached a higher counter, but its branch is about
+/// to be dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OwnershipClaim {
-    /// Whether a quorum stored the epoch when it was opened. Versions that do not report it count as kept.
+    /// Whether a quorum stored the epoch's assignment when it was opened. True for versions that do
+    /// not report it.
     pub(crate) quorum_committed: bool,
     pub(crate) epoch: EpochId,
 }
 
-/// A place in the log of one slot: everything up to and including `seq` is behind it.
+/// A position in one slot's log, just after entry `seq`.
 ///
-/// `eid` says on which branch `seq` is counted: that of this epoch. Mostly it is the epoch that
-/// wrote `seq`, or began there; where a place must outlive that it is a later one.
+/// `epoch` identifies the branch on which `seq` is counted. It is usually the epoch that wrote
+/// `seq` or started there, but a later one if the position must outlive that epoch.
 ///
-/// Ordered by number, which is the order of the log along one branch.
+/// Positions are ordered by `seq`, which is the log order within one branch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
-    /// A number alone could mean another branch.
+    /// Identifies the branch, since the same sequence number can exist on several.
     pub epoch: EpochId,
-    /// Number within the slot, over all of its rooms.
+    /// Sequence number within the slot, shared by all of its rooms.
     pub seq: u64,
 }
 
@@ -56,11 +58,11 @@ impl PartialOrd for Position {
     }
 }
 
-/// The present, as the edge sees it.
+/// The current time, as supplied by the driver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClockReading {
-    /// This process's own monotonic milliseconds: for patience.
+    /// Milliseconds on the process's monotonic clock, used for timeouts.
     pub monotonic_ms: u64,
-    /// Unix milliseconds, which may be set: for age.
+    /// Unix milliseconds, used for the age of entries and records. May jump.
     pub wall_ms: u64,
 }

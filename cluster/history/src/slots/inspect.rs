@@ -1,11 +1,11 @@
-//! A view into a slot for the simulation.
+//! Test-only access to the core's internal state, for the simulation and unit tests.
 
 use std::collections::BTreeSet;
 
 use super::replica::Role;
 use super::{Action, ClusterView, EpochChain, EpochId, NodeId, SlotMessage, SlotNo, Slots};
 
-/// A slot on a node, from inside.
+/// A copy of the internal state of one slot on one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaSnapshot {
     pub(crate) promise: EpochId,
@@ -20,7 +20,7 @@ pub(crate) struct ReplicaSnapshot {
 }
 
 impl ClusterView {
-    /// All of these are there since their first start, and ready.
+    /// Returns a view in which all given nodes are alive, ready, and in their first boot.
     pub(crate) fn all_ready(nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let all: BTreeSet<NodeId> = nodes.into_iter().collect();
         Self {
@@ -34,7 +34,7 @@ impl ClusterView {
 }
 
 impl Slots {
-    /// What a tick led to that found this node at rest could wait.
+    /// Asserts that a tick of an idle node produced no urgent action.
     pub(super) fn assert_idle_tick(&self, was_idle: bool, before: usize) {
         let can_wait = |action: &Action| match action {
             Action::StoreLog { .. } | Action::Committed { .. } => true,
@@ -82,13 +82,14 @@ impl Slots {
         snapshot
     }
 
-    /// Opens a slot now, whatever time it is.
+    /// Starts opening a slot immediately.
     pub(crate) fn open_now(&mut self, slot: SlotNo) {
         self.dirty_slots.insert(slot);
         self.replicas[usize::from(slot)].start_open(&mut self.context);
     }
 
-    /// What decides over all that can become of a slot here, but for what is fed.
+    /// Returns all state that determines a slot's future behaviour, apart from its feeds, for
+    /// deduplicating search states.
     pub(crate) fn fingerprint(&self, slot: SlotNo) -> impl std::hash::Hash {
         let replica = &self.replicas[usize::from(slot)];
         let log = &replica.log;
@@ -106,7 +107,7 @@ impl Slots {
         )
     }
 
-    /// All rooms' entries that can be read, up to a number.
+    /// Returns the sequence numbers of all entries in the complete part of the log.
     pub(crate) fn readable_seqs(&self, slot: SlotNo) -> Vec<u64> {
         let log = &self.replicas[usize::from(slot)].log;
         let entries = log

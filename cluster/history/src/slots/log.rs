@@ -1,8 +1,9 @@
-//! One slot's log: entries, up to where it is complete, what has been trimmed, known ids, records.
+//! The in-memory log of one slot: entries, trim watermarks, the idempotency cache of emit ids, and
+//! recovery records.
 //!
-//! All of it is what the *end* of the log says, committed or not; whoever answers from it waits for
-//! the commit. Changes are made in memory and noted as [`Write`]s, which the edge stores in order
-//! and as one piece.
+//! The state reflects the *end* of the log, committed or not, so callers wait for the commit before
+//! they respond. Each change is applied in memory and recorded as [`LogWrite`]s, which the driver
+//! stores atomically and in order.
 
 mod adopt;
 mod catch_up;
@@ -26,57 +27,61 @@ use super::{Entry, EntryBody, EpochChain, EpochId, Pid, Position, Room, StoredRe
 /// One slot's log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlotLog {
-    /// Its epochs.
+    /// Epochs of the log's branch.
     pub chain: EpochChain,
-    /// Rising; trimmed ones may be missing.
+    /// Entries by sequence number. Trimmed entries may be missing.
     pub(super) entries: BTreeMap<u64, Arc<Entry>>,
-    /// Complete above this number, but for what `trimmed` says.
+    /// Sequence number above which the log is complete, apart from `trim_watermarks`.
     pub complete_above: u64,
-    /// The highest number.
+    /// Highest sequence number.
     pub end_seq: u64,
-    /// Another stretch that is complete, above the first number and up to the second: below `from`.
+    /// A second complete range `(low, high]` below `complete_above`, which backfill may join up
+    /// with.
     pub(super) older_range: Option<(u64, u64)>,
-    /// Up to where rooms are trimmed.
+    /// For each room, the sequence number up to which it is trimmed.
     pub(super) trim_watermarks: BTreeMap<Room, u64>,
-    /// What can be read of each room.
+    /// Index of each room's readable entries.
     rooms: HashMap<Room, ReadableRoom>,
-    /// Rooms of which too much is held.
+    /// Rooms that exceed their entry or byte limit.
     over_limit_rooms: BTreeSet<Room>,
-    /// How long each entry is kept.
+    /// Entries grouped by their retention time.
     expiry_index: ExpiryIndex,
-    /// Entries that can be read, and the bytes of their payloads.
+    /// Number of readable entries. `payload_bytes` is their total payload size.
     readable_entries: usize,
     payload_bytes: u64,
     room_limits: RoomLimitsFn,
-    /// How long entries that cannot be read are kept.
+    /// Retention time of stubs and record entries.
     id_ttl_ms: u64,
-    /// Whether and from where marks were collapsed last.
+    /// Whether watermarks have changed since their last compaction. `last_collapse` holds the
+    /// bounds at that time.
     watermarks_changed: bool,
     last_collapse: (u64, u64),
-    /// The latest entry with an id.
+    /// Idempotency cache: the latest entry for each room and emit id.
     seq_by_id: HashMap<(Room, bytes::Bytes), u64>,
-    /// Where rooms have copies of emits to many, as long as their ids are known.
+    /// Room and sequence number of each copy of a multi-room emit, for as long as its id is
+    /// retained.
     multi_room_copies: BTreeSet<(Room, u64)>,
-    /// Records of connections.
+    /// Current recovery records by pid.
     pub(super) records: BTreeMap<Pid, StoredRecord>,
 }
 
-/// Why a position proves nothing.
+/// Reason why a log cannot be read from a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PositionError {
-    /// Its epoch is not of this branch, or is long past, or was never at this number.
+    /// The position's epoch is on another branch, is too old, or never reached this sequence
+    /// number.
     #[error("the position is not on this branch of the log")]
     OtherBranch,
-    /// Entries after it are gone.
+    /// Entries after the position have been trimmed.
     #[error("entries after the position have been trimmed")]
     Trimmed,
-    /// Entries after it are still being copied to this node.
+    /// Entries after the position have not been backfilled to this node yet.
     #[error("entries after the position are not here yet")]
     NotBackfilled,
 }
 
 impl SlotLog {
-    /// Adds an entry at the end.
+    /// Appends a new entry and returns it.
     pub(super) fn append(
         &mut self,
         epoch: EpochId,
@@ -96,7 +101,7 @@ impl SlotLog {
         entry
     }
 
-    /// Takes the next entry of the log.
+    /// Appends an entry that already has its position, and applies its record change.
     pub(super) fn push(&mut self, entry: Arc<Entry>) {
         self.end_seq = entry.position.seq;
         if let EntryBody::Record { pid, record } = &entry.body {
@@ -112,14 +117,13 @@ impl SlotLog {
         self.index(entry);
     }
 
-    /// Where the entry with an id is, if it is known.
+    /// Returns the entry with this room and emit id, if it is still retained.
     pub(super) fn find_by_id(&self, room: &Room, id: &bytes::Bytes) -> Option<&Arc<Entry>> {
         let seq = self.seq_by_id.get(&(room.clone(), id.clone()))?;
         self.entries.get(seq)
     }
 
-    /// Whether everything after a position in a room can be read, if the log is read up to
-    /// `commit`.
+    /// Checks that all of a room's entries between `position` and `commit` are readable.
     pub(super) fn check_position(
         &self,
         room: &Room,
@@ -138,17 +142,17 @@ impl SlotLog {
         Ok(())
     }
 
-    /// Above which number a room is complete.
+    /// Returns the sequence number above which a room is complete.
     pub(super) fn complete_above_for(&self, room: &Room) -> u64 {
         self.complete_above.max(self.trim_watermark(room))
     }
 
-    /// Up to where a room is trimmed.
+    /// Returns the sequence number up to which a room is trimmed.
     fn trim_watermark(&self, room: &Room) -> u64 {
         self.trim_watermarks.get(room).copied().unwrap_or(0)
     }
 
-    /// A room's entries above `after` and up to `upto`.
+    /// Returns a room's readable entries in `(after, up_to]`.
     pub(super) fn read_room(
         &self,
         room: &Room,
@@ -163,7 +167,7 @@ impl SlotLog {
         in_range.filter_map(|seq| self.entries.get(seq))
     }
 
-    /// All entries in `(after, upto]`.
+    /// Returns all entries in `(after, up_to]`.
     pub(super) fn range(
         &self,
         after: u64,

@@ -1,4 +1,4 @@
-//! Messages between nodes about one slot. Any of them may be lost, late or repeated.
+//! Protocol messages between nodes. Any message may be lost, delayed or duplicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,36 +11,36 @@ use super::{
     Room, RosterId, SlotNo,
 };
 
-/// Who held the slot at the last epoch that a quorum knows.
+/// An epoch and its replica set. The epoch is *quorum-committed* once a quorum has stored this.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EpochAssignment {
-    /// The epoch.
+    /// The assigned epoch.
     pub epoch: EpochId,
-    /// Its owner and its follower.
+    /// The owner, then the follower if there is one.
     pub replica_set: Vec<NodeId>,
 }
 
-/// What a node that was sealed has.
+/// The state that a node reports along with its promise.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SealReport {
-    /// The last reign that it knows a quorum to know.
+    /// Latest assignment that the node has stored.
     pub assignment: Option<EpochAssignment>,
-    /// Its log's epochs.
+    /// Epoch chain of the node's log.
     pub chain: EpochChain,
-    /// Where its log ends.
+    /// Highest sequence number of the node's log.
     pub end_seq: u64,
-    /// Above what its log is complete.
+    /// Sequence number above which the node's log is complete.
     pub complete_above: u64,
-    /// Whether the newest part may be missing.
+    /// Whether the log's newest entries may be missing.
     pub suspect: bool,
-    /// How it counts a quorum.
+    /// Roster under which the node gave its promise.
     pub quorum_basis: QuorumBasis,
 }
 
 /// The roster by which a node counts a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuorumBasis {
-    /// A provisional roster, by which the cluster has this many nodes.
+    /// A provisional roster, with the cluster size that the node assumes.
     Provisional(u64),
     /// An agreed roster.
     Agreed(RosterId),
@@ -64,24 +64,24 @@ impl Default for QuorumBasis {
 /// The state of a node that has promised a ballot for the next roster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RosterPromise {
-    /// The proposal that it accepted last, with its ballot.
+    /// The node's last accepted proposal, with its ballot.
     pub accepted: Option<(EpochId, AgreedRoster)>,
-    /// The nodes that it counts.
+    /// Nodes that count towards the node's quorum.
     pub voters: BTreeSet<NodeId>,
-    /// The latest reign of each slot.
+    /// The node's latest assignment of each slot.
     pub assignments: Vec<(SlotNo, EpochAssignment)>,
-    /// The highest counter of an epoch that it has promised in any slot.
+    /// Highest epoch counter that the node has promised in any slot.
     pub highest_epoch: u64,
 }
 
 /// A node's response to a draining peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HoldingsReport {
-    /// Its roster.
+    /// The responding node's roster.
     pub roster: RosterId,
-    /// Its configured size of the cluster.
+    /// The responding node's configured cluster size.
     pub cluster_size: u64,
-    /// The slots that it owns or follows and has in full, in ascending order.
+    /// Slots that the node owns or follows and has in full, in ascending order.
     pub slots: Vec<HeldSlot>,
 }
 
@@ -92,285 +92,292 @@ pub(crate) struct HeldSlot {
     pub epoch: EpochId,
     /// The follower, if the node is the owner and has one.
     pub follower: Option<NodeId>,
-    /// Whether the node is the owner and the epoch is kept.
+    /// Whether the node is the owner and the epoch is quorum-committed.
     pub quorum_committed: bool,
 }
 
-/// Something about one slot, or, with slot 0, about all of them.
+/// A protocol message about one slot. Messages that concern the whole node are sent with slot 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SlotMessage {
-    /// Rule *seal*: promise to follow no lower epoch.
+    /// Rule *seal*: asks the receiver to promise that it will follow no lower epoch.
     Seal { epoch: EpochId },
-    /// The promise is stored.
+    /// Confirms that the promise is stored.
     Sealed { epoch: EpochId, report: SealReport },
-    /// A higher promise was given.
+    /// Rejects an epoch, usually because the sender has promised a higher one.
     EpochRejected { epoch: EpochId, promise: EpochId },
-    /// Rule *fetch*: send what I lack of your log.
+    /// Rule *fetch*: requests the part of the receiver's log that the sender lacks.
     Fetch {
         epoch: EpochId,
-        /// The sender's epochs.
+        /// Epoch chain of the sender's log.
         chain: EpochChain,
-        /// Where the sender's log ends.
+        /// Highest sequence number of the sender's log.
         end_seq: u64,
-        /// Where to go on; from the start if none.
+        /// Point at which to continue, or `None` for the first chunk.
         cursor: Option<SnapshotCursor>,
     },
-    /// What was fetched.
+    /// Response to `Fetch`.
     Fetched {
         epoch: EpochId,
-        /// Where it was to go on.
+        /// The cursor from the request.
         requested: Option<SnapshotCursor>,
-        /// A piece of what the asker lacks.
+        /// One chunk of what the requester lacks.
         snapshot: LogSnapshot,
-        /// Where the next one begins; none if this is the last.
+        /// Start of the next chunk, or `None` if this is the last.
         next: Option<SnapshotCursor>,
     },
-    /// Rule *follow*: be the follower of this epoch. Fetch what you lack from me, as the opener does
-    /// from the base.
+    /// Rule *follow*: asks the receiver to fetch the sender's log and become this epoch's follower.
     Follow {
         epoch: EpochId,
-        /// Who may have what the opener has not.
+        /// Nodes that may have older entries that the opener lacks.
         backfill_sources: Vec<NodeId>,
     },
-    /// The follower has stored it all.
+    /// Confirms that the follower has stored the opener's log.
     Followed { epoch: EpochId },
-    /// Rule *install*: store who holds the slot.
+    /// Rule *install*: asks the receiver to store an epoch's assignment.
     Install { assignment: EpochAssignment },
-    /// The reign is stored.
+    /// Confirms that the assignment is stored.
     Installed { epoch: EpochId },
-    /// Entries for the follower.
+    /// New entries from the owner for the follower.
     Replicate {
         epoch: EpochId,
-        /// The number before the first of them.
+        /// Sequence number just before the first entry.
         prev_seq: u64,
-        /// Rising without a gap.
+        /// Contiguous entries in ascending order.
         entries: Vec<Arc<Entry>>,
     },
-    /// The follower has stored everything up to a number.
+    /// Confirms that the follower has stored all entries up to `seq`.
     ReplicateAck { epoch: EpochId, seq: u64 },
-    /// The follower does not follow this epoch any more.
+    /// Reports that the sender no longer follows this epoch.
     ReplicateRejected { epoch: EpochId, promise: EpochId },
-    /// What the follower may act on once it has stored everything up to a number.
+    /// Responses and feed data that the follower may apply once it has stored all entries up to
+    /// `up_to`.
     EarlyNotify {
         epoch: EpochId,
         up_to: u64,
-        /// Whether the epoch is.
+        /// Whether the epoch is quorum-committed.
         quorum_committed: bool,
-        /// The next of a stream: which, how many came before on it, and the numbers of the entries.
+        /// The next feed message: stream id, message index, and the entries' sequence numbers.
         feed_data: Option<(u64, u64, Vec<u64>)>,
-        /// The asker's numbers for what is done, each with that of its entry.
+        /// Ids of the follower's completed requests, each with its entry's sequence number.
         completed: Vec<(u64, u64)>,
     },
-    /// All epochs that the sender owns and takes the receiver for the follower of.
+    /// Lists the epochs that the sender owns with the receiver as follower.
     OwnerHeartbeat {
-        /// Slot, epoch.
+        /// Slot and epoch of each.
         slots: Vec<(u8, EpochId)>,
     },
-    /// Send older entries: I have this branch, completely above `below`.
+    /// Requests older entries of the sender's branch, which it has in full above `below`.
     BackfillRequest {
-        /// The sender's epochs.
+        /// Epoch chain of the sender's log.
         chain: EpochChain,
-        /// Where its log ends.
+        /// Highest sequence number of the sender's log.
         end_seq: u64,
-        /// What it lacks is at or below this.
+        /// Highest sequence number that the sender lacks.
         below: u64,
     },
-    /// All that the sender has in `(low, below]`.
+    /// All entries that the sender has in `(low, below]`.
     BackfillResponse {
-        /// On which branch.
+        /// Latest epoch of the requester's branch.
         epoch: EpochId,
-        /// Complete above this.
+        /// Exclusive lower bound of the range.
         low: u64,
-        /// And up to this.
+        /// Inclusive upper bound of the range.
         below: u64,
-        /// Entries, rising.
+        /// Entries in ascending order.
         entries: Vec<Arc<Entry>>,
-        /// Up to where rooms are trimmed.
+        /// Trim watermarks of the rooms.
         watermarks: Vec<(Room, u64)>,
     },
-    /// Something for the owner to do.
+    /// A request for the slot's owner.
     Request {
-        /// The asker's number for it.
+        /// The requester's id for the request.
         request_id: u64,
         request: SlotRequest,
     },
-    /// What came of it.
+    /// The owner's response to a `Request`.
     Response {
         request_id: u64,
         response: SlotResponse,
     },
-    /// Feed me these rooms from now on.
+    /// Opens a feed of these rooms.
     FeedOpen {
-        /// The epoch that is asked: a late request must not be taken for one of the next.
+        /// Epoch of the addressed owner, so that a later epoch ignores a delayed request.
         epoch: EpochId,
-        /// The listener's number for this stream; what came on others is void.
+        /// The subscriber's id for this stream. It supersedes all earlier streams.
         stream: u64,
-        /// Rooms that have been fed up to `after`, and new ones.
+        /// Each room, with `true` if it is new and `false` if it resumes from `after`.
         rooms: BTreeMap<Room, bool>,
-        /// Up to where the listener has everything of the rooms that are not new.
+        /// Position up to which the subscriber has all entries of the resuming rooms.
         after: Option<Position>,
     },
-    /// The listener wants one more room, or one less.
+    /// Adds a room to a feed or removes one.
     FeedChange {
         stream: u64,
-        /// How many changes there were before on it.
+        /// Number of earlier changes on this stream.
         index: u64,
         room: Room,
         subscribe: bool,
     },
-    /// The listener does not want anything more on this stream.
+    /// Closes a feed.
     FeedClose { stream: u64 },
-    /// The next of a stream.
+    /// The next message of a feed.
     FeedData {
         stream: u64,
-        /// How many came before on it.
+        /// Number of earlier messages on this stream.
         index: u64,
-        /// Rooms whose entries after the listener's position cannot be had any more.
+        /// Rooms whose entries after the subscriber's position are no longer available.
         interrupted: Vec<Room>,
-        /// Committed entries, rising.
+        /// Committed entries in ascending order.
         entries: Vec<Arc<Entry>>,
-        /// A room that is fed from here on.
+        /// A room whose feed starts with this message.
         added: Option<Room>,
-        /// Everything of the rooms of this stream up to here has been fed.
+        /// Position up to which all entries of the stream's rooms have been sent.
         position: Position,
-        /// There is more, which must be asked for.
+        /// Whether a backlog remains that must be requested with `FeedMore`.
         has_more: bool,
     },
-    /// Feed me what comes after the last message that said that there is more.
+    /// Requests the next chunk after a `FeedData` with `has_more`.
     FeedMore {
         stream: u64,
-        /// How many messages have come on it.
+        /// Number of messages received on this stream.
         index: u64,
     },
-    /// All streams that the sender feeds to the receiver, and how much was sent on each.
+    /// Lists the sender's feeds to the receiver, so that it can detect lost messages.
     FeedHeartbeat {
-        /// Slot, stream, how many.
+        /// Slot, stream id and number of sent messages of each feed.
         streams: Vec<(u8, u64, u64)>,
     },
-    /// A connection's record has another home now.
+    /// Reports that one of the receiver's connections has lost its record to another.
     EvictRecordOwner {
         pid: Pid,
-        /// The home that has lost it.
+        /// The connection that lost the record.
         record_owner: RecordOwner,
     },
-    /// Rule *gap*: confirm these events of epochs that were not kept, or report their loss.
+    /// Rule *gap*: asks the owner to confirm these events of epochs without a quorum, or to report
+    /// their loss.
     Confirm { events: Vec<(Room, Position)> },
-    /// Each of these events, or its gap, is committed in a kept epoch.
+    /// Confirms that each of these events, or its gap, is in a quorum-committed epoch.
     Confirmed { events: Vec<(Room, Position)> },
-    /// This roster was agreed.
+    /// Announces an agreed roster.
     Roster { roster: AgreedRoster },
-    /// Promise to accept no lower ballot for the successor of `current`.
+    /// Paxos phase 1: asks for a promise to accept no lower ballot for the successor of `current`.
     Prepare {
         current: Option<AgreedRoster>,
         ballot: EpochId,
     },
-    /// The promise is stored.
+    /// Confirms that the promise for a ballot is stored.
     Promised {
         ballot: EpochId,
         promise: RosterPromise,
     },
-    /// Store this proposal for the next roster, and these reigns.
+    /// Paxos phase 2: asks the receiver to store this proposal for the next roster, and these
+    /// assignments.
     Accept {
         ballot: EpochId,
         proposal: AgreedRoster,
         assignments: Vec<(SlotNo, EpochAssignment)>,
     },
-    /// The proposal and the reigns are stored.
+    /// Confirms that the proposal and the assignments are stored.
     Accepted { ballot: EpochId },
-    /// A higher ballot was promised.
+    /// Rejects a ballot because the sender has promised a higher one.
     BallotRejected { ballot: EpochId, promised: EpochId },
-    /// The sender drains, and asks which slots the receiver holds.
+    /// Sent by a draining node to ask which slots the receiver holds.
     HoldingsQuery {
         /// Whether the sender also asks to be removed from the roster.
         is_leaving: bool,
     },
-    /// The response to that.
+    /// Response to `HoldingsQuery`.
     Holdings { report: HoldingsReport },
 }
 
-/// Something that only a slot's owner can do. Safe to repeat.
+/// An operation that only a slot's owner can perform. All are safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SlotRequest {
-    /// Append an event; at most [`super::MAX_NAME`] and [`super::MAX_EVENT`] bytes.
+    /// Append an event, within the limits [`super::MAX_NAME_BYTES`] and [`super::MAX_EVENT_BYTES`].
     Emit {
         room: Room,
-        /// Its idempotency key.
+        /// The emit's idempotency key.
         id: Bytes,
         payload: Bytes,
     },
-    /// A connection's record is this now.
+    /// Write a connection's recovery record.
     PutRecord {
         pid: Pid,
         record: RecoveryRecord,
-        /// Where this home took the record over, or wrote it first; none for the first.
+        /// Position at which this connection took over or created the record. `None` for the first
+        /// write.
         taken_at: Option<Position>,
-        /// Where this home's last put was; none for the first.
+        /// Position of this connection's previous write. `None` for the first write.
         last_write: Option<Position>,
     },
-    /// A client came back at another connection.
+    /// Transfer a record to the new connection of a client that has reconnected.
     TakeOverRecord {
         pid: Pid,
-        /// Where it is now.
+        /// The new connection.
         record_owner: RecordOwner,
-        /// The offset that it presents, and where the record was written last when that was sent.
+        /// The offset that the client presented, with the position of the record's last write when
+        /// that offset was sent.
         offset: Option<(Bytes, Position)>,
     },
-    /// The home has lost its client, which may come back.
+    /// Mark a record as disconnected, which starts its recovery window.
     ReleaseRecord { pid: Pid, record_owner: RecordOwner },
-    /// The client will not come back.
+    /// Delete the record of a client that will not reconnect.
     DeleteRecord { pid: Pid, record_owner: RecordOwner },
-    /// Read rooms.
+    /// Read the entries that a recovering client has missed.
     ReadMissed {
-        /// Each after a position.
+        /// Rooms to read, each with the position after which to start.
         rooms: Vec<(Room, Position)>,
-        /// Positions that must be on this branch as well.
+        /// Further positions that must be on the owner's branch.
         required_positions: Vec<Position>,
-        /// All up to this; the commit if none.
+        /// End of the read, or `None` for the commit position.
         up_to: Option<Position>,
     },
-    /// Read one room, for whoever is not a client.
+    /// Read one room's history for the HTTP API.
     ReadRoom {
         room: Room,
-        /// After this; the oldest that is kept if none.
+        /// Position after which to start, or `None` for the oldest retained entry.
         after: Option<Position>,
-        /// So many entries at most, but one if there is any.
+        /// Maximum number of entries. At least one is returned if any exists.
         limit: u32,
     },
 }
 
-/// What came of a request.
+/// The result of a `SlotRequest`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SlotResponse {
-    /// The entry is committed, here.
+    /// The request's entry is committed at `position`.
     Committed {
         position: Position,
-        /// How many nodes hold it.
+        /// Number of nodes that store the entry.
         replica_count: u8,
-        /// Whether it is on the branch that goes on, or clients will be told.
+        /// Whether the epoch is quorum-committed, so that the entry is on the surviving branch. If
+        /// not, and the entry is lost, clients are notified.
         quorum_committed: bool,
     },
-    /// The record is the asker's home's now; committed.
+    /// The takeover is committed, and the requesting connection now owns the record.
     RecordTaken {
         record: RecoveryRecord,
-        /// Where that is written.
+        /// Log position of the takeover.
         position: Position,
-        /// Whether it is on the branch that goes on. If not, changes that others kept may lack.
+        /// Whether the epoch is quorum-committed. If not, the record may lack changes that were
+        /// committed on another branch.
         quorum_committed: bool,
     },
-    /// The record has another home, or is unknown.
+    /// The record is unknown or belongs to another connection.
     RecordLost,
-    /// What was read.
+    /// The result of a read.
     Entries {
-        /// Rising.
+        /// Entries in ascending order.
         entries: Vec<Arc<Entry>>,
-        /// Up to where was read. If that is less than was asked for, go on from there.
+        /// Position up to which the log was read. If it is before the requested end, continue from
+        /// there.
         up_to: Position,
     },
-    /// A position proves nothing: what followed it is not known. Or an event is too large, or its
-    /// room's name too long.
+    /// The history after a position is unavailable, or an event or room name exceeds its size
+    /// limit.
     Invalid,
-    /// The asked node does not own the slot, or not any more: outcome unknown.
+    /// The node does not own the slot, or no longer does. The outcome is unknown.
     NotOwner,
-    /// Nobody did it in time: outcome unknown, to be retried with its id.
+    /// No owner responded in time. The outcome is unknown; retry with the same id.
     Unavailable,
 }

@@ -1,4 +1,7 @@
-//! OPEN, the opener's side: seal, base, fetch, follower, install, open.
+//! Failover, on the side of the node that opens a new epoch of a slot.
+//!
+//! The opener collects promises (seal), chooses and fetches the base log, recruits a follower, has
+//! a quorum store the assignment (install), and then owns the slot.
 
 mod base;
 mod install;
@@ -13,31 +16,32 @@ use super::rules::Rule;
 use super::{Action, EpochId, NodeId, SealReport, SlotMessage};
 use base::BaseChoice;
 
-/// How long all nodes that are seen alive are waited for.
+/// Time to wait for the promises of all live nodes.
 const SEAL_TIMEOUT_MS: u64 = 3000;
-/// How long one node is waited for in a later step, at least.
+/// Minimum timeout of each step after the promises.
 const MIN_STEP_TIMEOUT_MS: u64 = 1000;
-/// A step may take this many times as long as all nodes took to promise, up to [`SEAL_MS`]. With a
-/// fixed timeout, nodes that are short of CPU would time out and start over for ever.
+/// Timeout of each later step as a multiple of the time that the promises took, up to
+/// [`SEAL_TIMEOUT_MS`]. With a fixed timeout, nodes that are short of CPU would time out and start
+/// over forever.
 const STEP_ROUND_TRIPS: u64 = 4;
-/// How often a promise that is missing is requested again.
+/// Interval at which a missing promise is requested again.
 const RESEND_INTERVAL_MS: u64 = 250;
 
-/// How far an opener has come.
+/// The current step of an `OpenAttempt`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum OpenStage {
     /// Collecting promises.
     #[default]
     Sealing,
-    /// Waiting for the base, piece by piece.
+    /// Fetching the base log.
     Fetching,
-    /// Storing the basis, here and at the follower.
+    /// Storing the base log here and at the follower.
     Replicating,
-    /// Waiting for a quorum to store the reign.
+    /// Waiting for a quorum to store the assignment.
     Installing,
 }
 
-/// An epoch that is being opened.
+/// State of one attempt to open an epoch.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OpenAttempt {
     pub(super) epoch: EpochId,
@@ -49,20 +53,20 @@ pub(super) struct OpenAttempt {
     requested_at_ms: u64,
     seal_reports: BTreeMap<NodeId, SealReport>,
     fetch: Option<LogFetch>,
-    /// Where the base ended.
+    /// Highest sequence number of the base log.
     base_end: u64,
     resets_history: bool,
-    /// The opener has stored it all.
+    /// Whether the opener has flushed the base log.
     is_base_stored: bool,
     follower: Option<NodeId>,
-    /// What the follower asked for last.
+    /// Cursor of the follower's latest fetch, to detect its progress.
     follower_cursor: Option<SnapshotCursor>,
     is_follower_ready: bool,
     installed_by: BTreeSet<NodeId>,
 }
 
 impl SlotReplica {
-    /// Begins to open the slot, with an epoch above all that were heard of.
+    /// Starts opening the slot with an epoch above all known ones.
     pub(super) fn start_open(&mut self, context: &mut Context) {
         self.close(context);
         let agreed = context.membership.agreed.as_ref();
@@ -139,7 +143,7 @@ impl SlotReplica {
                 return self.abort_open(context);
             }
             if theirs.is_foreign_to(own) || (is_behind && !theirs.is_agreed()) {
-                // Its history is not this cluster's.
+                // The node's history belongs to another cluster.
                 report = SealReport {
                     suspect: true,
                     quorum_basis: report.quorum_basis,
@@ -151,7 +155,8 @@ impl SlotReplica {
         self.advance_open(context);
     }
 
-    /// A higher promise was given somewhere: it is for another to open the slot, or to try later.
+    /// Handles the rejection of an epoch by aborting the open attempt or the catch-up. Another node
+    /// opens the slot, or this one retries later.
     pub(super) fn on_epoch_rejected(
         &mut self,
         epoch: EpochId,
@@ -174,6 +179,7 @@ impl SlotReplica {
             .push(Action::OpenAborted { slot: self.slot });
     }
 
+    /// Delays the next attempt by a randomized exponential backoff.
     pub(super) fn start_backoff(&mut self, context: &mut Context) {
         self.failed_attempts += 1;
         let max_backoff_ms = 200 << self.failed_attempts.min(5);
@@ -181,13 +187,14 @@ impl SlotReplica {
             context.now.monotonic_ms + 50 + context.next_random() % max_backoff_ms;
     }
 
-    /// Goes on if what is waited for is there, or has been waited for long enough.
+    /// Moves to the next stage if the current one is complete or has timed out, and resends
+    /// requests otherwise.
     pub(super) fn advance_open(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &mut self.role else {
             return;
         };
         if context.was_paused_since(opening.started_at_ms) {
-            // Others have long opened it without this node, or will.
+            // After a pause, other nodes have opened the slot without this one, or are about to.
             return self.abort_open(context);
         }
         let waited = context
@@ -262,7 +269,7 @@ impl SlotReplica {
         }
     }
 
-    /// Rule *base*.
+    /// Rule *base*: chooses the log from which the epoch starts, and fetches it unless it is local.
     fn choose_base(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &mut self.role else {
             return;
@@ -286,7 +293,8 @@ impl SlotReplica {
         }
     }
 
-    /// A piece of the base, or of what this node lacks to follow.
+    /// Handles a chunk of the base log, or of the opener's log if this node is becoming the
+    /// follower.
     pub(super) fn on_fetched(
         &mut self,
         from: NodeId,
@@ -311,7 +319,8 @@ impl SlotReplica {
         }
     }
 
-    /// Whether what this node has is what another asks it for: as a base, or to follow it.
+    /// Returns whether this node's role allows it to serve a fetch, as the base or as the opener.
+    /// Progress of the follower's fetch also extends the stage's timeout.
     pub(super) fn may_serve_fetch(
         &mut self,
         to: NodeId,
@@ -334,7 +343,7 @@ impl SlotReplica {
         }
     }
 
-    /// Rule *follow*: begins the epoch on the base, and asks the follower to.
+    /// Rule *follow*: starts the epoch on the base log and recruits a follower.
     fn adopt_base(&mut self, snapshot: Option<LogSnapshot>, context: &mut Context) {
         self.enter_stage(OpenStage::Replicating, context);
         let Role::Opening(opening) = &mut self.role else {
@@ -406,7 +415,7 @@ impl SlotReplica {
 }
 
 impl OpenAttempt {
-    /// When the request of a step after the promises is sent again.
+    /// Returns the time at which the current step's request is resent.
     fn retry_at_ms(&self) -> u64 {
         self.requested_at_ms + self.step_timeout_ms / STEP_ROUND_TRIPS
     }

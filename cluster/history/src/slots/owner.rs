@@ -1,4 +1,5 @@
-//! A slot's owner: puts appends in order, has them copied, commits, answers, feeds.
+//! The owner's side of a slot: orders appends, replicates and commits them, and responds to
+//! requests.
 
 use std::collections::BTreeMap;
 
@@ -17,34 +18,34 @@ use super::{
     SlotMessage, SlotNo, SlotRequest, SlotResponse,
 };
 
-/// How long the follower may take until another epoch is opened without it.
+/// Time without an acknowledgement after which failover replaces the follower in a new epoch.
 const FOLLOWER_TIMEOUT_MS: u64 = 1000;
 
-/// Names no client, as theirs are longer: an entry that is to change nothing says that its record is
-/// gone.
+/// Pid of the no-op entry that serves as a barrier. The entry deletes this record, which never
+/// exists because real pids are longer.
 const NOOP_PID: &[u8] = b"nobody";
 
-/// What an answer says once an entry is committed.
+/// The response to send once an entry is committed.
 #[derive(Clone, Debug)]
 pub(super) enum PendingOutcome {
     Committed,
-    /// The record was taken over from a home.
+    /// The record was taken over. Also names the previous owner to evict, if any.
     RecordTaken(RecoveryRecord, Option<(Pid, RecordOwner)>),
-    /// There is no such record here.
+    /// The record does not exist here.
     RecordLost,
-    /// What followed a position is not known here.
+    /// The history after a position is unavailable here.
     Invalid,
 }
 
-/// Whom an answer goes to.
+/// The node and request to which a response is addressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Requester {
     pub(super) node: NodeId,
-    /// That node's number for the request.
+    /// The requesting node's id for the request.
     pub(super) request_id: u64,
 }
 
-/// Who is to be answered once an entry is committed.
+/// A request that is answered once its entry is committed.
 #[derive(Clone, Debug)]
 struct CommitWaiter {
     requester: Requester,
@@ -57,36 +58,37 @@ impl CommitWaiter {
     }
 }
 
-/// An epoch that this node owns.
+/// State of an epoch that this node owns.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OwnerState {
     pub(super) epoch: EpochId,
     pub(super) replica_set: Vec<NodeId>,
     pub(super) quorum_committed: bool,
-    /// Whether it was opened as kept. Its claim says so also after a demotion.
+    /// Whether the epoch was quorum-committed when it opened. Its claim still says so after a
+    /// demotion.
     pub(super) claims_quorum: bool,
-    /// For how large a cluster it was opened.
+    /// Cluster size at the time of opening.
     pub(super) cluster_size: u64,
-    /// Up to here the log can be read.
+    /// Sequence number up to which the log is committed and readable.
     pub(super) commit_seq: u64,
-    /// Up to here it is stored by the owner, and by the follower.
+    /// Sequence number up to which the owner has flushed the log. `acked_seq` is the follower's.
     flushed_seq: u64,
     pub(super) acked_seq: u64,
-    /// Up to here it has been given to the disk.
+    /// Sequence number up to which entries were submitted to the disk.
     submitted_seq: u64,
-    /// Up to here it may go to the follower.
+    /// Sequence number up to which entries may be sent to the follower.
     pub(super) sendable_seq: u64,
-    /// When the follower last made progress or had nothing to do.
+    /// Time at which the follower last made progress or was up to date.
     pub(super) last_ack_at_ms: u64,
     pub(super) replication: ReplicationWindow,
     pub(super) notifications: SentNotifications,
     waiters: BTreeMap<u64, Vec<CommitWaiter>>,
-    /// Who is to be told that something is not known here, once that is proved; and the entry that
-    /// proves it for those before.
+    /// Negative responses that wait for the next barrier entry. `barrier_seq` is the latest
+    /// barrier.
     pending_denials: BTreeMap<Requester, PendingOutcome>,
     barrier_seq: u64,
     pub(super) feeds: FeedSenders,
-    /// Since when homes are seen to be gone.
+    /// Time since which each boot that owns records has been seen as dead.
     pub(super) dead_boots_since_ms: BTreeMap<(NodeId, u64), u64>,
     pub(super) swept_at_ms: u64,
 }
@@ -122,14 +124,14 @@ impl OwnerState {
         self.replica_set.get(1).copied()
     }
 
-    /// Whether the follower has had something to do for too long.
+    /// Returns whether the follower has left entries unacknowledged for too long.
     pub(super) fn is_follower_late(&self, now_ms: u64) -> bool {
         self.replica_set.len() > 1
             && self.acked_seq < self.sendable_seq
             && now_ms >= self.last_ack_at_ms + FOLLOWER_TIMEOUT_MS
     }
 
-    /// More may go to the follower.
+    /// Allows entries up to `seq` to be sent to the follower.
     fn allow_send_up_to(&mut self, seq: u64, now_ms: u64) {
         if self.acked_seq == self.sendable_seq {
             self.last_ack_at_ms = now_ms;
@@ -137,7 +139,8 @@ impl OwnerState {
         self.sendable_seq = self.sendable_seq.max(seq);
     }
 
-    /// Up to where this node has stored what it has sent to the follower.
+    /// Returns the sequence number up to which entries are both stored here and sent to the
+    /// follower.
     pub(super) fn sent_and_stored(&self, rules: Rules) -> u64 {
         match rules.is_enabled(Rule::StoreBeforeEarlyNotify) {
             true => self.flushed_seq.min(self.replication.sent_up_to()),
@@ -145,14 +148,14 @@ impl OwnerState {
         }
     }
 
-    /// Whether a node waits for an entry after a number.
+    /// Returns whether a node waits for the plain commit of an entry above `after`.
     pub(super) fn has_waiter_after(&self, node: NodeId, after: u64) -> bool {
         let mut waiting = self.waiters.range(after + 1..).flat_map(|(_, it)| it);
         waiting.any(|it| it.is_plain_commit_for(node))
     }
 
-    /// Takes out whoever of a node only waits until an entry in `(after, upto]` is committed: its
-    /// number, and the entry's.
+    /// Removes a node's requests that wait only for the commit of an entry in `(after, up_to]`.
+    /// Returns each request id with its entry's sequence number.
     pub(super) fn take_commit_waiters(
         &mut self,
         node: NodeId,
@@ -167,7 +170,7 @@ impl OwnerState {
         completed
     }
 
-    /// Tells all that wait that the outcome is unknown.
+    /// Responds `NotOwner` to all waiting requests, whose outcome is unknown.
     pub(super) fn reject_waiters(self, slot: SlotNo, context: &mut Context) {
         let waiting = self.waiters.into_values().flatten();
         let waiting = waiting.map(|it| it.requester);
@@ -213,7 +216,7 @@ impl SlotReplica {
             SlotRequest::Emit { room, id, payload }
                 if room.len() > MAX_NAME_BYTES || id.len() + payload.len() > MAX_EVENT_BYTES =>
             {
-                // What the store could not take would make it refuse all that comes with it.
+                // An entry that the store rejects would fail its whole batch.
                 let response = SlotResponse::Invalid;
                 context.send(
                     from,
@@ -228,7 +231,7 @@ impl SlotReplica {
                 if !has_quorum
                     && (context.settings.requires_quorum || !self.unconfirmed.can_track(&room)) =>
             {
-                // The requester retries, in case a kept epoch follows soon.
+                // The requester retries, in case a quorum-committed epoch follows soon.
                 let response = SlotResponse::NotOwner;
                 context.send(
                     from,
@@ -289,9 +292,10 @@ impl SlotReplica {
         );
     }
 
-    /// Says that something is not known here once an entry is committed that changes nothing: a node
-    /// that was stopped for a while does not know at once that others have opened the slot without
-    /// it, and what it lacks is not lost.
+    /// Sends a negative response, but only after a no-op entry has committed.
+    ///
+    /// A node that was paused may not know yet that it was replaced, and what it lacks may exist at
+    /// the new owner. The commit proves that it still owns the slot.
     pub(super) fn deny_after_barrier(
         &mut self,
         requester: Requester,
@@ -312,8 +316,8 @@ impl SlotReplica {
         }
     }
 
-    /// One entry at a time proves it to all who wait, so that many who ask cost no more than one. An
-    /// entry that is on its way says nothing of those who ask after it.
+    /// Appends one barrier entry for all pending denials, unless one is in flight. A barrier proves
+    /// nothing for requests that arrive after it, so those wait for the next.
     fn append_barrier(&mut self, context: &mut Context) {
         let Role::Owner(owner_state) = &mut self.role else {
             return;
@@ -357,7 +361,8 @@ impl SlotReplica {
         self.respond_on_commit(seq, requester, PendingOutcome::Committed, context);
     }
 
-    /// Adds an entry; it goes to the disk and to the follower with what else is added this turn.
+    /// Appends an entry and returns its sequence number. It is stored and replicated in one batch
+    /// with the other entries of this turn.
     pub(super) fn append(&mut self, body: EntryBody, context: &Context) -> u64 {
         let epoch = self.owned_epoch().unwrap_or_default();
         self.log
@@ -366,7 +371,7 @@ impl SlotReplica {
             .seq
     }
 
-    /// Answers once the entry is committed.
+    /// Responds to a request once the entry at `seq` is committed.
     pub(super) fn respond_on_commit(
         &mut self,
         seq: u64,
@@ -381,7 +386,7 @@ impl SlotReplica {
         self.respond_to_committed(context);
     }
 
-    /// Gives new entries to the disk and to the follower.
+    /// Submits new entries to the disk and replicates them to the follower.
     pub(super) fn flush_appends(&mut self, context: &mut Context) {
         let Role::Owner(owner_state) = &self.role else {
             return;
@@ -407,7 +412,8 @@ impl SlotReplica {
             writes,
             Some(AfterWrite::OwnerFlushed(self.slot, epoch, end)),
         );
-        // What the follower is told ahead must be stored here first, and goes with the entries.
+        // Entries with an early notification must be stored here first, and are then sent together
+        // with it.
         let needs_notify = self.needs_early_notify(submitted_seq, context);
         if let Role::Owner(owner_state) = &mut self.role {
             owner_state.submitted_seq = end;
@@ -451,7 +457,8 @@ impl SlotReplica {
                 },
                 quorum_committed: owner_state.quorum_committed,
             });
-            // Whoever is answered may count on the listeners of its own node having it.
+            // Feed before responding: a requester may rely on its own node's subscribers having the
+            // event.
             self.feed(context);
             self.respond_to_committed(context);
             self.append_barrier(context);

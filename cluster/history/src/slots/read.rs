@@ -1,4 +1,4 @@
-//! Reading an owned slot, piece by piece.
+//! Serves chunked reads on the slot's owner.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use super::rules::Rule;
 use super::{Entry, Position, Room, SlotResponse};
 
 impl SlotReplica {
-    /// Committed entries of rooms, each after its position and all up to another. Of emits to many
-    /// rooms also the copies before, without their payloads: see `log/copies.rs`.
+    /// Reads the committed entries of several rooms, each after its own position and all up to
+    /// `up_to`. Also returns stubs of earlier multi-room copies; see `log/multi_room.rs`.
     pub(super) fn read_missed(
         &self,
         rooms: &[(Room, Position)],
@@ -31,7 +31,7 @@ impl SlotReplica {
             .filter(|_| context.rules.is_enabled(Rule::ReadUpToFeed))
             .unwrap_or(commit);
         if up_to.epoch > epoch {
-            // Fed by a later owner.
+            // The reader's feed comes from a later owner.
             return SlotResponse::NotOwner;
         }
         let mut all = rooms.iter().map(|(_, after)| after).chain(required);
@@ -73,7 +73,7 @@ impl SlotReplica {
         SlotResponse::Entries { entries, up_to }
     }
 
-    /// Committed entries of one room.
+    /// Reads one page of a room's committed entries.
     pub(super) fn read_room(
         &self,
         room: &Room,
@@ -105,7 +105,8 @@ impl SlotReplica {
         SlotResponse::Entries { entries, up_to }
     }
 
-    /// Whether a position is known to the follower alone: it says so in a moment.
+    /// Returns whether a position is appended but not committed here. The follower may have issued
+    /// it already, and its acknowledgement is about to arrive.
     fn is_awaiting_ack(&self, position: Position) -> bool {
         let Role::Owner(owner_state) = &self.role else {
             return false;
@@ -115,8 +116,8 @@ impl SlotReplica {
             && position.seq <= self.log.end_seq
     }
 
-    /// The first entries of rooms, each after its number and all up to a position; and up to where
-    /// these are all.
+    /// Reads the first entries that fit in the budget, after each room's sequence number and up to
+    /// `up_to`. Also returns the position up to which the result is complete.
     pub(super) fn read_chunk<'a>(
         &self,
         rooms: impl Iterator<Item = (&'a Room, u64)>,
@@ -125,7 +126,7 @@ impl SlotReplica {
     ) -> (Vec<Arc<Entry>>, Position) {
         let mut found = Vec::new();
         for (room, after) in rooms {
-            // As much of each as would fit alone, and one more that says that there is more.
+            // Take what would fit from this room alone, plus one entry to detect truncation.
             let mut of_room = budget;
             let entries = self.log.read_room(room, after, up_to.seq);
             for entry in entries.filter(|entry| !entry.is_gap()) {

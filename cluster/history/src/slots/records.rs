@@ -1,7 +1,7 @@
-//! Records of connections: who may change them.
+//! Changes to recovery records, and the checks on which connection may make them.
 //!
-//! The table is what the end of the log says. Every change is an entry, and is answered when that
-//! is committed; so is a request that was made before and is repeated.
+//! The record table reflects the end of the log. Every change is a log entry and is acknowledged
+//! when that entry commits; a retried request waits for the same commit.
 
 use bytes::Bytes;
 
@@ -12,15 +12,16 @@ use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
 use super::{EntryBody, Pid, Position, RecordOwner, RecoveryRecord, SlotRequest, SlotResponse};
 
-/// How often records are looked through.
+/// Interval at which expired records are deleted.
 const SWEEP_INTERVAL_MS: u64 = 1000;
 
-/// Whether the store takes what a change would write: if not, it would refuse all that comes with it.
+/// Returns whether a change is within the store's size limits. An oversized row would fail its
+/// whole batch.
 fn is_storable(request: &SlotRequest) -> bool {
     match request {
         SlotRequest::PutRecord { pid, record, .. } => {
             let stale = record.stale_offset.as_ref().map_or(0, |stale| stale.len());
-            // A room's place takes some bytes, too.
+            // Allow for each room's slot and position.
             let rooms: usize = record.rooms.keys().map(|room| room.len() + 64).sum();
             pid.len() <= MAX_NAME_BYTES && record.data.len() + stale + rooms <= MAX_EVENT_BYTES
         }
@@ -34,7 +35,7 @@ fn is_storable(request: &SlotRequest) -> bool {
 }
 
 impl SlotReplica {
-    /// Makes the change, or says at once why not.
+    /// Applies a record request. Returns a response only if the request is rejected immediately.
     pub(super) fn change_record(
         &mut self,
         requester: Requester,
@@ -82,7 +83,7 @@ impl SlotReplica {
         }
     }
 
-    /// A record that a home holds.
+    /// Returns a record and the sequence number of its last write, if the given connection owns it.
     fn record_owned_by(
         &self,
         pid: &Pid,
@@ -115,7 +116,7 @@ impl SlotReplica {
         context: &mut Context,
     ) -> Option<SlotResponse> {
         let Some(stored) = self.log.records.get(&pid) else {
-            // One that was deleted, or lost with a branch: only a new one can begin.
+            // The record was deleted or lost with a branch. Only a first write may create it.
             if last_write.is_some() {
                 self.deny_after_barrier(requester, PendingOutcome::RecordLost, context);
                 return None;
@@ -131,9 +132,9 @@ impl SlotReplica {
         let (old, seq) = (&stored.record, stored.seq);
         let is_on_branch = |position| self.log.chain.contains_position(position, self.log.end_seq);
         let detects_fork = context.rules.is_enabled(Rule::DetectRecordFork);
-        // The home may have taken it over on two branches, of which this is the other.
-        // What it wrote last was written after that: if one is here, so is the other, though nobody
-        // remembers its epoch.
+        // The connection may have taken the record over on a different branch. Its last write came
+        // after the takeover, so if that write is on this branch, the takeover is too, even if its
+        // epoch has dropped out of the chain.
         let is_taken_here = taken_at.is_none_or(is_on_branch)
             || last_write.is_some_and(is_on_branch)
             || !detects_fork;
@@ -141,7 +142,7 @@ impl SlotReplica {
         if is_own || !context.rules.is_enabled(Rule::RejectFormerRecordOwner) {
             let renews = old.version == record.version && record.is_renewal_of(old);
             if old.version >= record.version && !renews {
-                // Late takes of this home and another raise the count without this change.
+                // Delayed takeovers can raise the version without including this change.
                 if detects_fork && !old.rooms.keys().eq(record.rooms.keys()) {
                     return Some(SlotResponse::RecordLost);
                 }
@@ -156,11 +157,12 @@ impl SlotReplica {
                 context,
             );
         }
-        // If what this home wrote last is on this branch, another took the record over from it.
+        // If this connection's last write is on this branch, another connection took the record
+        // over from it.
         let is_known = is_taken_here && last_write.is_none_or(is_on_branch);
         if !is_known && detects_fork {
-            // What this home did was lost with a branch, and the client may be at either: it must
-            // be told.
+            // This connection's writes were lost with a branch. The client may be at either
+            // connection, so delete the record and close both.
             let other = old.record_owner;
             self.append(
                 EntryBody::Record {
@@ -198,8 +200,8 @@ impl SlotReplica {
             && !self.log.chain.contains_position(written, self.log.end_seq)
             && context.rules.is_enabled(Rule::RecordCoversOffset)
         {
-            // This record lacks what the socket that sent the offset had written: its offset says
-            // nothing about the rooms that are known here.
+            // The record lacks a write by the socket that issued the offset, so the offset does not
+            // describe the rooms stored here.
             self.deny_after_barrier(requester, PendingOutcome::RecordLost, context);
             return None;
         }
@@ -229,8 +231,8 @@ impl SlotReplica {
         context.now.wall_ms.saturating_sub(released_at_ms) > context.settings.recovery_window_ms
     }
 
-    /// Deletes records whose window is over: since they were left, or since their home was seen
-    /// to be gone.
+    /// Deletes records whose recovery window has passed, counted from their release or from when
+    /// their node was first seen dead.
     pub(super) fn sweep_expired_records(&mut self, context: &mut Context) {
         let now_ms = context.now.monotonic_ms;
         let Role::Owner(owner_state) = &mut self.role else {

@@ -1,18 +1,19 @@
-//! PURE: recovery of a client, from its record and the offset that it presents to what it has
-//! missed.
+//! PURE: determines what a reconnecting client has missed, from its record and the offset that it
+//! presents.
 //!
-//! The connection first joins all its rooms here and holds what arrives live. Once a slot's rooms
-//! are fed, its owner is asked for what is after each room's position and up to where the feed is:
-//! up to there the feed has delivered everything, and what comes after is held.
+//! The connection first joins all its rooms on this node and buffers their live entries. Once a
+//! slot's feeds are running, its owner is asked for the entries between each room's position and
+//! the feed's position. Everything later arrives through the feed and is buffered.
 //!
-//! Whoever answers may own the slot no more. But it shows that all positions that the client was
-//! given are on one branch with the feed's, and before it. So the feed's next step decides whether
-//! all of it is on the branch that goes on: if the feed cannot go on from where it is, the rooms are
-//! cut, and this connection with them. Nothing would prove a position that is ahead of the feed.
+//! The responding node may no longer own the slot. Its response still proves that all of the
+//! client's positions are on the feed's branch, and not after the feed's position. The feed's next
+//! step then decides whether that branch survives: if the feed cannot resume, its rooms are
+//! interrupted and this connection is closed. A position ahead of the feed could not be verified
+//! this way.
 //!
-//! Of an emit to many rooms a client is given one copy, by whichever of its rooms came first. So
-//! owners also name the copies before the client's positions, and what is replayed is what it has no
-//! copy of.
+//! A client receives one copy of a multi-room emit, through whichever room came first. The owner
+//! therefore also returns the copies before the client's positions, and only emits of which the
+//! client has no copy are replayed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,82 +23,85 @@ use bytes::Bytes;
 use super::rules::{Rule, Rules};
 use super::{Entry, Position, RecoveryRecord, Room, SlotNo, SlotRequest, SlotResponse};
 
-/// For each slot, up to where everything has been enqueued on a socket.
+/// For each slot, the position up to which all entries have been queued on a socket.
 pub type Cursor = BTreeMap<SlotNo, Position>;
 
-/// What a client returned.
+/// The offset that a reconnecting client presented.
 #[derive(Clone, Copy, Debug)]
 pub enum PresentedOffset<'a> {
-    /// No offset.
+    /// The client sent no offset.
     Absent,
-    /// An offset, and what it says.
+    /// An offset and its decoded cursor.
     Valid(&'a Bytes, &'a Cursor),
-    /// Something that is no offset of ours.
+    /// A string that is not a valid offset.
     Unreadable(&'a Bytes),
 }
 
-/// A client's way back.
+/// State machine for the recovery of one client.
 #[derive(Debug)]
 pub(crate) struct Recovery {
-    /// By slot: where each room is to be read from.
+    /// For each slot and room, the position after which to read.
     read_from: BTreeMap<SlotNo, BTreeMap<Room, Position>>,
-    /// By slot: all positions that the client was given, of which the later counts. They must be on
-    /// one branch: the order of two positions says nothing if it forked in between.
+    /// For each slot, all positions that the client was given. They must be on one branch, since
+    /// positions on different branches cannot be compared.
     required_positions: BTreeMap<SlotNo, BTreeSet<Position>>,
-    /// Rooms that are not fed yet.
+    /// Rooms whose feed has not started yet.
     pending_joins: BTreeSet<(SlotNo, Room)>,
-    /// Slots that have not been read to the end, and up to where each was asked to be.
+    /// Slots that are not fully read, each with the requested end position.
     pending_reads: BTreeMap<SlotNo, Position>,
-    /// What was missed.
+    /// Missed entries that have been read so far.
     missed: Vec<Arc<Entry>>,
-    /// Since when the client is in each room.
+    /// Position at which the client joined each room.
     join_positions: BTreeMap<Room, Position>,
-    /// Copies of emits to many rooms that the client was given before.
+    /// Copies of multi-room emits that the client has already received.
     received_copies: Vec<Arc<Entry>>,
-    /// Up to where each room was read, or had been seen.
+    /// For each room, the position up to which the client has everything after the replay.
     replayed_up_to: BTreeMap<Room, Position>,
-    /// Where each was taken up.
+    /// Position from which each room resumed.
     resume_positions: BTreeMap<Room, (SlotNo, Position)>,
-    /// What the client's offset says of these slots.
+    /// The cursor from the client's offset.
     cursor_before: Cursor,
-    /// And what it says after what was missed.
+    /// The cursor after the missed entries.
     cursor_after: Cursor,
     rules: Rules,
 }
 
-/// What is next on a client's way back.
+/// The next step of a `Recovery`.
 #[derive(Debug)]
 pub(crate) enum RecoveryStep {
-    /// Nothing yet.
+    /// Wait for more feeds or responses.
     Wait,
-    /// Read a slot, up to where the feed is.
+    /// Read this slot up to its feed's position.
     Read(SlotNo),
-    /// Send CONNECT with the same pid, then the missed entries, then what was held and is new.
+    /// Recovery succeeded. Send CONNECT with the same pid, then the missed entries, then the
+    /// buffered live entries that are newer.
     Recovered {
-        /// In the order of each slot.
+        /// Missed entries, in log order within each slot.
         missed: Vec<Arc<Entry>>,
-        /// Copies of emits to many rooms that the client has now, these included: it is to be given
-        /// no other.
+        /// Copies of multi-room emits that the client has after the replay. It must not be sent
+        /// another copy of these emits.
         received_copies: Vec<Arc<Entry>>,
-        /// What the socket's cursor says before the first of them. The cursor must go on from
-        /// here: an offset that left out a slot would repeat its events.
+        /// The socket's cursor before the first missed entry. The cursor must continue from here,
+        /// as an offset that omitted a slot would repeat that slot's events.
         cursor_before: Cursor,
-        /// What it says after the last.
+        /// The socket's cursor after the last missed entry.
         cursor_after: Cursor,
-        /// By room: live entries up to here are among them, or were seen before.
+        /// For each room, the position up to which live entries are duplicates: they are replayed,
+        /// or the client already had them.
         replayed_up_to: BTreeMap<Room, Position>,
-        /// What the record's rooms are from now on: where it was taken up, named so that it can be
-        /// proved for long.
+        /// New room positions for the record, expressed in the current epoch so that they stay
+        /// verifiable.
         rooms: BTreeMap<Room, (SlotNo, Position)>,
     },
-    /// It cannot be proved what was missed: a new pid.
+    /// The missed events cannot be determined. The client gets a new pid.
     Unrecoverable,
-    /// Nobody answered, or the feed is not where the client has been: it is to come again.
+    /// The owner did not respond, or the feed is behind the client. The client should reconnect.
     RetryLater,
 }
 
 impl Recovery {
-    /// Begins with a record that was taken; none if the offset proves nothing.
+    /// Starts recovery from a record that was taken over. Returns `None` if the offset is
+    /// unreadable.
     pub(crate) fn with_rules(
         record: &RecoveryRecord,
         presented: PresentedOffset<'_>,
@@ -113,7 +117,7 @@ impl Recovery {
             _ => None,
         };
         let mut rooms = BTreeMap::<_, BTreeMap<_, _>>::new();
-        // Slots without a room stay as well: another side of a partition may know of rooms there.
+        // Keep slots without rooms too, as the other side of a partition may know of rooms in them.
         let mut before = cursor.cloned().unwrap_or_default();
         if !rules.is_enabled(Rule::ContinueCursor) {
             before.clear();
@@ -124,7 +128,8 @@ impl Recovery {
             let required_positions = required_positions.entry(*slot).or_default();
             required_positions.insert(*start);
             required_positions.extend(sent.copied());
-            // Along a branch numbers rise, so the later of two positions needs no log.
+            // Sequence numbers increase along a branch, so the later position can be chosen without
+            // the log.
             let position = match sent {
                 Some(sent) if rules.is_enabled(Rule::ReadFromLaterPosition) => *sent.max(start),
                 Some(sent) => *sent,
@@ -166,12 +171,12 @@ impl Recovery {
         })
     }
 
-    /// The rooms that are to be joined first.
+    /// Returns the rooms that must be joined before reading.
     pub(crate) fn rooms_to_join(&self) -> Vec<(SlotNo, Room)> {
         self.pending_joins.iter().cloned().collect()
     }
 
-    /// A room is fed.
+    /// Records that a room's feed has started, and returns the next step.
     pub(crate) fn on_joined(&mut self, slot: SlotNo, room: &Room) -> RecoveryStep {
         self.pending_joins.remove(&(slot, room.clone()));
         if self.pending_joins.iter().any(|(other, _)| *other == slot) {
@@ -180,7 +185,7 @@ impl Recovery {
         RecoveryStep::Read(slot)
     }
 
-    /// What to ask the owner of a slot whose rooms are all fed, up to `upto`.
+    /// Builds the read request for a slot whose feeds are all running and have reached `up_to`.
     pub(crate) fn read_request(&mut self, slot: SlotNo, up_to: Position) -> SlotRequest {
         self.pending_reads.insert(slot, up_to);
         let rooms = self.read_from.get(&slot).into_iter().flatten();
@@ -197,8 +202,8 @@ impl Recovery {
         }
     }
 
-    /// What the owner answered. If it is not all, the slot is to be read again, up to where its feed
-    /// is then.
+    /// Handles the owner's response. If it is partial, the slot must be read again, up to the
+    /// feed's position at that time.
     pub(crate) fn on_read_response(
         &mut self,
         slot: SlotNo,
@@ -241,9 +246,10 @@ impl Recovery {
                         .iter()
                         .any(|entry| entry.is_in_room(room));
                     if let Some((_, position)) = self.resume_positions.get_mut(room) {
-                        // All of these are on this branch, or it would not have been read.
+                        // The read succeeded, so all of these positions are on this branch.
                         let seq = match self.join_positions.get(room) {
-                            // Should it come back once more, it still has these.
+                            // Keep the join position, so that another recovery still finds the
+                            // received copies.
                             Some(start) if received_copies => start.seq,
                             _ if missed => position.seq,
                             _ => up_to.seq,
@@ -260,8 +266,8 @@ impl Recovery {
         }
     }
 
-    /// Notes which of these copies the client was given: those since it joined the room, up to where
-    /// it had everything. Others name what is replayed, or was before its time.
+    /// Records the copies that the client has received: those between its join and its resume
+    /// position. The others are being replayed or predate the join.
     fn record_received_copies(&mut self, copies: Vec<Arc<Entry>>) {
         let received_copies = copies.into_iter().filter(|entry| {
             let seq = entry.position.seq;
@@ -274,7 +280,7 @@ impl Recovery {
         self.received_copies.extend(received_copies);
     }
 
-    /// Leaves out what the client has by another of its rooms.
+    /// Removes missed copies of emits that the client gets through another room.
     fn dedup_multi_room_copies(&mut self) {
         let id = |entry: &Arc<Entry>| entry.multi_room_copy().map(|(_, id)| id.clone());
         let mut ids: BTreeSet<Bytes> = self.received_copies.iter().filter_map(id).collect();
@@ -287,7 +293,7 @@ impl Recovery {
         self.received_copies.extend(copies.cloned());
     }
 
-    /// The end, if all is read.
+    /// Returns `Recovered` if all slots are read, and `Wait` otherwise.
     pub(crate) fn try_finish(&mut self) -> RecoveryStep {
         if !self.pending_reads.is_empty() {
             return RecoveryStep::Wait;
@@ -314,7 +320,8 @@ mod tests {
         Position { epoch, seq }
     }
 
-    /// What comes of a client that was at 88, in a room that it joined at 80, where a feed is.
+    /// Recovers a client that joined a room at 80 and had reached 88, with the feed at the given
+    /// position.
     fn recover_with_feed_at(feed: Position, rules: Rules) -> RecoveryStep {
         let room = Bytes::from_static(b"trades:u1");
         let record = RecoveryRecord {
@@ -350,7 +357,8 @@ mod tests {
                 "{feed:?}"
             );
         }
-        // No world is known that misses it since whoever joins is told where the owner is.
+        // No simulation seed fails without this rule now that a join returns the owner's position,
+        // so test it here.
         let without = Rules::without(Rule::NotAheadOfFeed);
         assert!(matches!(
             recover_with_feed_at(at(6, 86), without),

@@ -13,60 +13,59 @@ use super::{
     StoredLog, StoredSlot,
 };
 
-/// What a node is for a slot. A restart voids it.
+/// A node's role in a slot. Not persisted: a restart resets it to `None`.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Role {
-    /// Nothing, or it answers for an epoch that others open.
+    /// No role. The node still responds when others open the slot.
     #[default]
     None,
-    /// It fetches what it lacks to follow an epoch.
+    /// Fetching the opener's log in order to become the follower.
     CatchingUp(Box<CatchUp>),
-    /// The follower of an epoch.
+    /// Following this epoch.
     Following(EpochId),
-    /// It is opening an epoch.
+    /// Opening a new epoch.
     Opening(Box<OpenAttempt>),
-    /// It owns the slot.
+    /// Owning the slot.
     Owner(Box<OwnerState>),
 }
 
-/// One slot on one node.
+/// The state machine of one slot on one node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SlotReplica {
     pub(super) slot: SlotNo,
-    /// The highest epoch sealed for.
+    /// Highest epoch that this node has promised.
     pub(super) promise: EpochId,
-    /// The epoch that it was sealed for last in this boot.
+    /// Epoch that this node last promised during the current boot.
     pub(super) sealed_epoch: Option<EpochId>,
-    /// The roster that this node had then.
+    /// This node's roster at the time of that promise.
     pub(super) sealed_roster: RosterId,
-    /// Who held the slot at the last epoch that a quorum knows.
+    /// Latest epoch assignment that this node has stored.
     pub(super) assignment: Option<EpochAssignment>,
     pub(super) log: SlotLog,
-    /// The newest part of the log may be missing.
+    /// Whether the log's newest entries may be missing.
     pub(super) suspect: bool,
     pub(super) role: Role,
-    /// The highest counter of any epoch heard of.
+    /// Highest epoch counter that this node has seen.
     pub(super) max_epoch_counter: u64,
-    /// What each node says it owns the slot since.
+    /// Each peer's current ownership claim.
     pub(super) claims: std::collections::BTreeMap<NodeId, OwnershipClaim>,
-    /// Since when it is for this node to open the slot.
+    /// Time since which this node should open the slot.
     pub(super) due_since_ms: Option<u64>,
-    /// Not to try again before.
+    /// End of the backoff before the next attempt to open the slot.
     pub(super) backoff_until_ms: u64,
-    /// Attempts in a row that came to nothing more than before.
+    /// Consecutive attempts that did not yield a quorum-committed epoch.
     pub(super) failed_attempts: u32,
-    /// What is missing of the log, and from whom to get it.
+    /// Backfill of older entries, if one is in progress.
     pub(super) backfill: Option<super::backfill::Backfill>,
-    /// What was said ahead to the follower.
+    /// Early notifications that this node has queued as the follower.
     pub(super) pending_notifications: PendingNotifications,
-    /// Where the log ended at the last tick.
     pub(super) end_seq_at_last_tick: u64,
     /// Events that were accepted here without a quorum.
     pub(super) unconfirmed: UnconfirmedEvents,
 }
 
 impl SlotReplica {
-    /// A slot as it was stored.
+    /// Restores a replica from its stored state.
     pub(super) fn load(
         slot: SlotNo,
         mut stored: StoredSlot,
@@ -101,12 +100,12 @@ impl SlotReplica {
         self.max_epoch_counter = self.max_epoch_counter.max(epoch.counter);
     }
 
-    /// The epoch of the latest reign that this node has stored.
+    /// Returns the epoch of the latest stored assignment.
     pub(super) fn assignment_epoch(&self) -> Option<EpochId> {
         self.assignment.as_ref().map(|assignment| assignment.epoch)
     }
 
-    /// Stores a reign that another node has, if it is later than this node's own.
+    /// Stores an assignment from another node if it is later than this node's own.
     pub(super) fn merge_assignment(&mut self, assignment: EpochAssignment, context: &mut Context) {
         if self.assignment_epoch() < Some(assignment.epoch) {
             self.observe_epoch(assignment.epoch);
@@ -115,7 +114,7 @@ impl SlotReplica {
         }
     }
 
-    /// The epoch that this node owns the slot in.
+    /// Returns the current epoch if this node owns the slot.
     pub(super) fn owned_epoch(&self) -> Option<EpochId> {
         match &self.role {
             Role::Owner(owner_state) => Some(owner_state.epoch),
@@ -123,7 +122,7 @@ impl SlotReplica {
         }
     }
 
-    /// Whoever is taken for the owner, with its epoch.
+    /// Returns the epoch and id of the presumed owner: the live node with the greatest claim.
     pub(super) fn owner(&self, context: &Context) -> Option<(EpochId, NodeId)> {
         let own = match &self.role {
             Role::Owner(owner_state) => {
@@ -146,13 +145,13 @@ impl SlotReplica {
         claims.max().map(|(claim, node)| (claim.epoch, node))
     }
 
-    /// Gives up whatever it is for the slot. All that waited is told.
+    /// Gives up this node's role in the slot. An owner responds `NotOwner` to all waiting requests.
     pub(super) fn close(&mut self, context: &mut Context) {
-        // What was added this turn is part of the log that the next epoch begins on.
+        // Entries appended in this turn are part of the log from which the next epoch starts.
         if context.rules.is_enabled(Rule::StoreAtClose) {
             self.flush_appends(context);
         }
-        // Whoever waits for what was said ahead asks again.
+        // Requests that were waiting for an early notification are retried.
         self.pending_notifications = PendingNotifications::default();
         if let Role::Owner(owner_state) = std::mem::take(&mut self.role) {
             context.actions.push(Action::Closed { slot: self.slot });

@@ -1,4 +1,4 @@
-//! Copying to the follower: the owner's entries go in pieces, and only so many are under way.
+//! Replication from the owner to the follower, in chunks and with a bounded send window.
 
 use std::collections::VecDeque;
 
@@ -7,20 +7,20 @@ use super::context::Context;
 use super::replica::{Role, SlotReplica};
 use super::{EpochId, NodeId, SlotMessage};
 
-/// How often entries that are not acknowledged are sent again.
+/// Interval at which unacknowledged entries are retransmitted.
 const RETRANSMIT_INTERVAL_MS: u64 = 250;
-/// How many full messages may be under way.
+/// Size of the send window, in full chunks.
 const MAX_IN_FLIGHT_CHUNKS: usize = 4;
 
-/// What is under way.
+/// Tracks the entries that were sent to the follower and are not acknowledged yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplicationWindow {
-    /// Up to here it was sent.
+    /// Highest sequence number sent.
     sent_up_to: u64,
-    /// What was sent and is not acknowledged: up to where, and how many bytes.
+    /// Last sequence number and size of each unacknowledged chunk.
     in_flight: VecDeque<(u64, usize)>,
     in_flight_bytes: usize,
-    /// When it was last sent again.
+    /// Time of the last retransmission.
     retransmitted_at_ms: u64,
 }
 
@@ -32,12 +32,11 @@ impl ReplicationWindow {
         }
     }
 
-    /// Up to where it was sent.
     pub(super) fn sent_up_to(&self) -> u64 {
         self.sent_up_to
     }
 
-    /// All up to here is with the follower.
+    /// Releases the chunks that the follower has acknowledged up to `seq`.
     fn on_ack(&mut self, seq: u64) {
         while let Some((up_to, bytes)) = self.in_flight.front().copied()
             && up_to <= seq
@@ -50,7 +49,7 @@ impl ReplicationWindow {
 }
 
 impl SlotReplica {
-    /// Sends the follower what comes next, as far as there is room.
+    /// Sends the follower as many new entries as the window allows.
     pub(super) fn replicate(&mut self, context: &mut Context) {
         let Role::Owner(owner_state) = &mut self.role else {
             return;
@@ -91,7 +90,7 @@ impl SlotReplica {
         }
     }
 
-    /// Sends again what the follower has not acknowledged.
+    /// Retransmits the unacknowledged entries if the follower has made no progress for a while.
     pub(super) fn retransmit(&mut self, context: &mut Context) {
         let Role::Owner(owner_state) = &mut self.role else {
             return;

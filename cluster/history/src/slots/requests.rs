@@ -1,4 +1,4 @@
-//! Requests of this node to the owners of slots, repeated until one has done them.
+//! This node's requests and subscriptions to slot owners, with retries until an owner responds.
 
 use super::entry::RENEW_AFTER_EPOCHS;
 use super::subscriber::FeedSubscriber;
@@ -6,17 +6,17 @@ use super::{
     Action, NodeId, Position, Room, SlotMessage, SlotNo, SlotRequest, SlotResponse, Slots,
 };
 
-/// How long an owner is looked for.
+/// Time after which a request fails as unavailable.
 const REQUEST_TIMEOUT_MS: u64 = 3000;
-/// When a request is sent again, to the same owner or another.
+/// Interval at which an unanswered request is resent, to the same owner or a new one.
 const RESEND_INTERVAL_MS: u64 = 500;
-/// When one that was turned away is sent again.
+/// Retry delay when no owner is known or the node replied `NotOwner`.
 const NO_OWNER_RETRY_MS: u64 = 100;
 
-/// A request without an answer yet.
+/// A request that has no response yet.
 #[derive(Clone, Debug)]
 pub(super) struct PendingRequest {
-    /// The edge's name for it.
+    /// The driver's id for the request, which differs from its id on the wire.
     caller_id: u64,
     slot: SlotNo,
     request: SlotRequest,
@@ -25,11 +25,11 @@ pub(super) struct PendingRequest {
 }
 
 impl Slots {
-    /// Asks a slot's owner, again and again; [`Action::Answer`] comes within three seconds.
+    /// Sends a request to a slot's owner, with retries. [`Action::Respond`] follows within three
+    /// seconds.
     ///
-    /// A record that is put may say where rooms were joined long ago: what is stored is the same
-    /// place as far as the member is concerned, named so that it can still be proved after many
-    /// epochs.
+    /// Room positions in a written record may be very old. They are first replaced with equivalent
+    /// positions in the current epoch, so that they stay verifiable after many more epochs.
     pub(crate) fn request(
         &mut self,
         request_id: u64,
@@ -52,7 +52,8 @@ impl Slots {
             deadline_ms: now.monotonic_ms + REQUEST_TIMEOUT_MS,
             retry_at_ms: now.monotonic_ms,
         };
-        // Never used before: a late answer may be for an earlier boot.
+        // Use an id that is unique across boots, as a late response may be meant for an earlier
+        // boot.
         let request_id = self.ids.next_id();
         self.retry_schedule
             .insert((pending.retry_at_ms, request_id));
@@ -88,13 +89,14 @@ impl Slots {
         );
     }
 
-    /// If a slot has another owner, as far as is known, nobody waits for the next tick: not who
-    /// listens, nor who has asked for something.
+    /// Reacts to a change of a slot's owner without waiting for the next tick: notifies the driver,
+    /// moves the feed, and resends pending requests.
     pub(super) fn reconcile_owner(&mut self, slot: SlotNo) {
         let replica = &self.replicas[usize::from(slot)];
         let owner = replica.owner(&self.context).map(|(epoch, _)| epoch);
         let announced = &mut self.announced_epochs[usize::from(slot)];
-        // Not only a higher one: that of a branch that is dropped may be higher.
+        // Any different epoch counts, not only a higher one: that of a dropped branch may be
+        // higher.
         let Some(epoch) = owner.filter(|epoch| *announced != Some(*epoch)) else {
             return;
         };
@@ -120,7 +122,7 @@ impl Slots {
             .for_each(|request_id| self.send_request(request_id));
     }
 
-    /// When to look at it again.
+    /// Schedules a request's next retry, no later than its deadline.
     fn schedule_retry(&mut self, request_id: u64, ms: u64) {
         if let Some(pending) = self.pending_requests.get_mut(&request_id) {
             self.retry_schedule
@@ -131,7 +133,7 @@ impl Slots {
         }
     }
 
-    /// Forgets it, and says by which name the edge knows it.
+    /// Removes a pending request and returns the driver's id for it.
     fn remove_request(&mut self, request_id: u64) -> Option<u64> {
         let pending = self.pending_requests.remove(&request_id)?;
         self.retry_schedule
@@ -139,7 +141,7 @@ impl Slots {
         Some(pending.caller_id)
     }
 
-    /// Looks at what is due.
+    /// Resends the requests that are due, and fails those that have timed out.
     pub(super) fn retry_due_requests(&mut self) {
         let now_ms = self.context.now.monotonic_ms;
         let after = (now_ms + 1, 0);
@@ -178,8 +180,8 @@ impl Slots {
         }
     }
 
-    /// A local socket joins a room; [`Action::Joined`] says from where on it is fed, unless the
-    /// room is left or cut before.
+    /// Subscribes to a room for a local socket. [`Action::Joined`] reports the start position,
+    /// unless the room is left or interrupted first.
     pub(crate) fn join(
         &mut self,
         request_id: u64,
@@ -196,7 +198,7 @@ impl Slots {
         subscriber.switch_owner(replica, &mut self.ids, &mut self.context);
     }
 
-    /// No local socket is in a room any more.
+    /// Unsubscribes from a room that has no local sockets any more.
     pub(crate) fn leave(&mut self, slot: SlotNo, room: &Room, now: super::ClockReading) {
         self.context.advance_clock(now);
         if let Some(subscriber) = self.subscribers.get_mut(&slot) {
@@ -215,7 +217,8 @@ impl Slots {
         }
     }
 
-    /// Up to where everything of a joined room was delivered here; none while it is not fed.
+    /// Returns the position up to which a room has been delivered here, or `None` if its feed is
+    /// not running.
     pub(crate) fn feed_position(&self, slot: SlotNo, room: &Room) -> Option<Position> {
         let subscriber = self.subscribers.get(&slot)?;
         subscriber.position().filter(|_| subscriber.is_ready(room))

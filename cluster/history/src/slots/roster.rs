@@ -6,8 +6,8 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `policy` | decides which change is due, after Consul's autopilot |
-//! | `agreement` | has a majority of the current voters agree on the next roster |
+//! | `policy` | decides which change is due, modelled on Consul's autopilot |
+//! | `agreement` | runs Paxos among the current voters to agree on the next roster |
 //! | `reset` | starts over under a new identity |
 
 mod agreement;
@@ -28,14 +28,15 @@ const ANNOUNCE_INTERVAL_MS: u64 = 500;
 /// Identifies an agreed roster. The default value stands for a provisional one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RosterId {
-    /// Random number that all versions of one cluster's roster share; below [`RosterId::LINEAGES`].
+    /// Random number that all versions of one cluster's roster share; below
+    /// [`RosterId::LINEAGE_LIMIT`].
     pub lineage: u32,
-    /// Starts at 1, and rises with each change.
+    /// Starts at 1 and increases with each change.
     pub version: u32,
 }
 
 impl RosterId {
-    /// Number of possible lineages; limited by the encoding in [`Sealed`](super::Sealed).
+    /// Number of possible lineages; limited by the encoding of [`QuorumBasis`](super::QuorumBasis).
     pub(crate) const LINEAGE_LIMIT: u32 = 1 << 29;
 
     pub(crate) fn is_agreed(self) -> bool {
@@ -57,7 +58,8 @@ impl RosterId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AgreedRoster {
     pub id: RosterId,
-    /// Unix milliseconds of version 1. When two clusters meet, the older one prevails.
+    /// Creation time of version 1, in Unix milliseconds. When two clusters meet, the older one
+    /// prevails.
     pub founded_at_ms: u64,
     /// Nodes that count towards a quorum and hold slots.
     pub voters: BTreeSet<NodeId>,
@@ -71,7 +73,7 @@ pub(crate) struct AgreedRoster {
 pub struct Membership {
     /// Nodes that count towards a quorum, without the forgotten ones.
     pub(crate) voters: BTreeSet<NodeId>,
-    /// Nodes that an operator has declared gone for good. Their messages are ignored.
+    /// Nodes that an operator has permanently removed. Their messages are ignored.
     pub(crate) forgotten: BTreeSet<NodeId>,
     /// The latest roster that is known to be agreed.
     pub(crate) agreed: Option<AgreedRoster>,
@@ -124,8 +126,8 @@ impl Slots {
         }
     }
 
-    /// Stops counting a node at once, without agreement, and ignores it from now on. The edge
-    /// gossips this to all nodes.
+    /// Permanently removes a node at once, without agreement, and ignores it from now on. The
+    /// driver gossips this to all nodes.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.context.is_idle = false;
         let membership = &mut self.context.membership;
@@ -174,7 +176,7 @@ impl Slots {
         }
     }
 
-    /// Handles the news that a roster was agreed.
+    /// Handles the announcement of an agreed roster.
     pub(super) fn on_roster(&mut self, roster: AgreedRoster) {
         let context = &self.context;
         let (own, voters) = (
@@ -191,14 +193,16 @@ impl Slots {
         } else if roster.id.supersedes(own) {
             let has_assignments = self.replicas.iter().any(|it| it.assignment.is_some());
             if !own.is_agreed() && !voters.contains(&context.id) && has_assignments {
-                // Its reigns were stored by another quorum, and must not compete with these.
+                // This node's assignments were stored by another quorum, and must not compete with
+                // this cluster's.
                 return self.request_reset(ResetCause::OtherCluster(roster));
             }
             self.adopt_roster(roster);
         }
     }
 
-    /// Rule *merge*: whether this node is to leave its cluster for one that was founded apart.
+    /// Rule *merge*: returns whether this node must leave its cluster for one that was founded
+    /// independently.
     fn must_yield_to(&self, other: &AgreedRoster) -> bool {
         let context = &self.context;
         let Some(own) = &context.membership.agreed else {
@@ -224,7 +228,7 @@ impl Slots {
         self.proposer = Proposer::default();
         for replica in &mut self.replicas {
             replica.backoff_until_ms = 0;
-            // Rule *fence*: the promises that it has collected were given under another roster.
+            // Rule *fence*: the promises collected so far were given under another roster.
             if matches!(replica.role, Role::Opening(_)) {
                 replica.start_open(context);
             }

@@ -1,11 +1,13 @@
-//! Rows in the store, as bytes.
+//! The storage format of slots.
 //!
-//! A slot's log is rows: its entries by slot and number, and state by key. One action's writes, or
-//! those of several in their order, become one [`Changes`], to be stored as one piece. Promises and
-//! records of all slots are one [`Table`], written whole and through; the roster is one value, too.
+//! A slot's log is stored as rows: entries keyed by slot and sequence number, and other state under
+//! byte keys. The writes of one or more actions become one [`RowChanges`], which is stored
+//! atomically. The promises and assignments of all slots form one [`PromiseTable`], which is
+//! rewritten and fsynced as a whole. The membership is a single value too.
 //!
-//! Every value begins with a version, so that a later form can be told from damage. The rest is
-//! written as in messages: who changes how a field is sent changes the version here.
+//! Every value starts with a format version, so that a newer format can be distinguished from
+//! corruption. The rest uses the wire encoding, so changing how a field is sent requires a new
+//! version here.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,10 +19,10 @@ use super::ids::MAX_SEQ;
 use super::wire::{WireField, WireReader};
 use super::{Entry, EpochAssignment, EpochId, LogWrite, Membership, Position, SlotNo, StoredSlot};
 
-/// The first byte of every value. 1 is what a node wrote before there were clusters.
+/// First byte of every value. Version 1 predates clustering.
 const FORMAT_VERSION: u8 = 2;
 
-/// The first byte of a key of state; the second is the slot.
+/// First bytes of the state keys. The second byte of a key is the slot.
 const KEY_CHAIN: u8 = b'c';
 const KEY_END_SEQ: u8 = b'e';
 const KEY_COMPLETE_ABOVE: u8 = b'f';
@@ -29,20 +31,21 @@ const KEY_RECORD: u8 = b'r';
 const KEY_SUSPECT: u8 = b's';
 const KEY_UNCONFIRMED: u8 = b'u';
 
-/// As many as a slot's number can name.
+/// Number of slots: one for each value of `SlotNo`.
 const SLOT_COUNT: usize = SlotNo::MAX as usize + 1;
 
-/// Rows to store, all of them or none; of several changes of a row the last.
+/// Row changes to store atomically. Only the last change of each row is retained.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RowChanges {
-    /// Entries by slot and number: what they are now, or that they are removed.
+    /// Entry rows by slot and sequence number. `None` removes the row.
     pub entries: BTreeMap<(SlotNo, u64), Option<Vec<u8>>>,
-    /// State by key: what it is now, or that it is removed.
+    /// State rows by key. `None` removes the row.
     pub state: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 impl RowChanges {
-    /// Adds what [`super::Action::Store`] asks for, after all that was added before.
+    /// Adds the writes of an [`super::Action::StoreLog`], overriding earlier changes of the same
+    /// rows.
     pub(crate) fn add(&mut self, slot: SlotNo, writes: &[LogWrite]) {
         for write in writes {
             match write {
@@ -93,7 +96,7 @@ impl RowChanges {
     }
 }
 
-/// The promise and the record of every slot.
+/// The promise and the latest epoch assignment of every slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PromiseTable(Vec<(EpochId, Option<EpochAssignment>)>);
 
@@ -104,7 +107,7 @@ impl Default for PromiseTable {
 }
 
 impl PromiseTable {
-    /// The table of what was loaded.
+    /// Builds the table from loaded slots.
     pub(crate) fn from_stored(stored: &[StoredSlot]) -> Self {
         let mut table = Self::default();
         for (slot, slot_rows) in table.0.iter_mut().zip(stored) {
@@ -113,7 +116,7 @@ impl PromiseTable {
         table
     }
 
-    /// Makes the change that [`super::Action::Sync`] asks for.
+    /// Applies an [`super::Action::SyncPromise`].
     pub(crate) fn set(
         &mut self,
         slot: SlotNo,
@@ -123,12 +126,12 @@ impl PromiseTable {
         self.0[usize::from(slot)] = (promise, assignment);
     }
 
-    /// The bytes to write.
+    /// Encodes the table for storage.
     pub fn encode(&self) -> Vec<u8> {
         encode(&self.0)
     }
 
-    /// Reads what was written.
+    /// Decodes a stored table.
     pub fn decode(bytes: &[u8]) -> Result<Self, CorruptRowError> {
         let table = decode(bytes.to_vec())
             .map_err(|cause| CorruptRowError::new(RowId::PromiseTable, cause))?;
@@ -142,7 +145,7 @@ impl PromiseTable {
     }
 }
 
-/// Encodes the membership: the counted and the forgotten ids, then the state of the agreement.
+/// Encodes the membership: the voters and the forgotten ids, then the state of the agreement.
 pub fn encode_membership(membership: &Membership) -> Vec<u8> {
     let it = membership.clone();
     encode(&(
@@ -169,10 +172,10 @@ pub fn decode_membership(bytes: &[u8]) -> Result<Membership, CorruptRowError> {
     })
 }
 
-/// What is stored of all slots, from all rows of entries and of state, and the table.
+/// Decodes all slots from their entry rows, their state rows and the promise table.
 ///
-/// It is all or nothing. If it is not to be had, a node may only start as a new one, with a new id
-/// and nothing stored: it cannot keep promises that it does not know.
+/// Any corrupt row fails the whole load. The node may then start only with a new id and an empty
+/// store, since it cannot honour promises that it cannot read.
 pub fn load(
     entries: impl IntoIterator<Item = (SlotNo, u64, Vec<u8>)>,
     state: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
@@ -195,7 +198,7 @@ pub fn load(
                 (slot.promise, slot.assignment) = (promise, assignment);
             }
         }
-        // Nothing is stored before a promise is.
+        // A promise is always stored before any row.
         None if slots.iter().any(|slot| *slot != StoredSlot::default()) => {
             return Err(CorruptRowError::new(
                 RowId::PromiseTable,
@@ -268,13 +271,13 @@ fn decode<T: WireField>(row: Vec<u8>) -> Result<T, Corruption> {
     value.ok_or(Corruption::Malformed)
 }
 
-/// Something that is stored is not what it should be.
+/// Error for stored data that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{row} {cause}")]
 pub struct CorruptRowError {
-    /// What.
+    /// The affected row.
     pub row: RowId,
-    /// How.
+    /// The kind of corruption.
     pub cause: Corruption,
 }
 
@@ -284,21 +287,21 @@ impl CorruptRowError {
     }
 }
 
-/// Names something that is stored.
+/// Identifies a stored row or value in an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RowId {
-    /// An entry.
+    /// A log entry.
     Entry {
-        /// Of this slot.
+        /// Slot of the entry.
         slot: SlotNo,
-        /// With this number.
+        /// Sequence number of the entry.
         seq: u64,
     },
-    /// State under this key.
+    /// The state row with this key.
     State(Vec<u8>),
-    /// The table of promises.
+    /// The promise table.
     PromiseTable,
-    /// The roster.
+    /// The membership.
     Roster,
 }
 
@@ -306,7 +309,7 @@ impl fmt::Display for RowId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Entry { slot, seq } => write!(f, "entry {seq} of slot {slot}"),
-            // The rest of the key can name a connection, which is secret.
+            // Omit the rest of the key, which may be a secret pid.
             Self::State(key) => match key[..] {
                 [kind, slot, ..] => write!(f, "state {:?} of slot {slot}", char::from(kind)),
                 _ => write!(f, "state with a key of {} bytes", key.len()),
@@ -317,16 +320,16 @@ impl fmt::Display for RowId {
     }
 }
 
-/// What is wrong with it.
+/// Reason why a stored row cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Corruption {
-    /// Another version wrote it.
+    /// The row has a format version that this build does not support.
     #[error("has format {0}, this version knows {FORMAT_VERSION}")]
     UnknownVersion(u8),
-    /// Cut short, too long, or not what should be there.
+    /// The row is truncated, too long, or has an invalid value.
     #[error("is damaged")]
     Malformed,
-    /// Other things are there that it should be with.
+    /// The row is absent although other rows depend on it.
     #[error("is missing")]
     Missing,
 }

@@ -1,119 +1,120 @@
-//! Rules that the simulation leaves out, to show that it notices. `docs/recovery.md` says what each
-//! is for.
+//! Protocol rules that mutation tests disable one at a time, to show that the simulation detects
+//! their absence. `docs/recovery.md` explains each rule.
 
-/// A rule without which something is lost.
+/// A protocol rule that tests can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// A promise is on the disk before it is answered.
+    /// A promise is fsynced before it is confirmed.
     SyncPromise,
-    /// A lower epoch is refused.
+    /// An epoch below the promise is rejected.
     RejectLowerEpoch,
-    /// Whoever is sealed closes its own epoch.
+    /// A node that promises a new epoch gives up its role in the old one.
     SealClosesEpoch,
-    /// A base has the last reign that a quorum knows in its chain.
+    /// The base log's chain contains the epoch of the latest assignment.
     BaseHasAssignment,
-    /// A suspect log is no base.
+    /// A suspect log is never chosen as the base.
     ExcludeSuspectBase,
-    /// A base is the latest epoch's before it is the longest.
+    /// The base is chosen by latest epoch first, and only then by length.
     PreferLatestEpochBase,
-    /// A base is fetched only while its promise holds.
+    /// A node serves the base only while its promise is for the fetching epoch.
     FetchWhilePromised,
-    /// A follower takes over only while its promise holds.
+    /// A node becomes the follower only while its promise is for that epoch.
     FollowWhilePromised,
-    /// A quorum was sealed, and is asked to store the reign.
+    /// An assignment is installed only if a quorum has promised its epoch.
     QuorumSealed,
-    /// One of the copies of the last reign was sealed.
+    /// An assignment is installed only if a replica of the previous one has promised.
     ReplicaSealed,
-    /// An epoch is opened again for a cluster that has grown.
+    /// A slot is reopened when a provisional roster grows.
     ReopenOnGrowth,
-    /// That copy has the reign in its chain.
+    /// A replica of the previous assignment counts only if its chain has that epoch.
     ReplicaHasAssignment,
-    /// A reign is installed only while the promise holds.
+    /// A node stores an assignment only while its promise is for that epoch.
     InstallWhilePromised,
-    /// A quorum has stored the reign before the epoch counts as kept.
+    /// An epoch is quorum-committed only after a quorum has stored its assignment.
     QuorumInstalled,
-    /// The reign is on the disk before that is answered.
+    /// An assignment is fsynced before it is confirmed.
     SyncAssignment,
-    /// A follower copies only in its epoch.
+    /// A follower accepts entries only of the epoch that it follows.
     ReplicateWhilePromised,
-    /// A follower copies without gaps.
+    /// A follower accepts only contiguous entries.
     ReplicateContiguously,
-    /// A restarted follower follows no more.
+    /// A follower loses its role when it restarts.
     RestartEndsFollowing,
-    /// A promise of an earlier boot only serves to refuse.
+    /// A promise from an earlier boot is used only to reject epochs.
     RestartInvalidatesPromise,
-    /// An entry is committed when the follower has it.
+    /// An entry is committed only once the follower has it.
     AwaitFollower,
-    /// An owner tells the follower ahead only of what it has stored itself.
+    /// An owner sends early notifications only for entries that it has stored.
     StoreBeforeEarlyNotify,
-    /// And the follower acts on it only when it has stored that, too.
+    /// A follower applies an early notification only after storing its entries.
     StoreBeforeApplyingNotify,
-    /// An owner stores what it added before it closes.
+    /// An owner stores its pending appends before it gives up the slot.
     StoreAtClose,
-    /// An entry is stored before that is answered.
+    /// A follower flushes entries before it acknowledges them.
     FlushBeforeAck,
-    /// What does not fit the base is dropped.
+    /// Entries that diverge from the base log are truncated.
     TruncateDivergent,
-    /// An unclean start makes the log suspect.
+    /// An unclean shutdown makes the logs suspect.
     MarkSuspect,
-    /// Ids are known to the next owner.
+    /// An owner also deduplicates emit ids from earlier epochs.
     DedupAcrossEpochs,
-    /// Records come with the base.
+    /// Recovery records are transferred with the base log.
     TransferRecords,
-    /// A reader's position must be on the branch.
+    /// A read position must be on the owner's branch.
     PositionOnBranch,
-    /// A reader's position must not be below what was trimmed.
+    /// A read position must not be below the room's trim watermark.
     PositionNotTrimmed,
-    /// A reader's position must not be below what is here.
+    /// A read position must be within the complete part of the log.
     PositionBackfilled,
-    /// Only committed entries are fed.
+    /// Feeds carry only committed entries.
     FeedOnlyCommitted,
-    /// A feed goes on where it was, or its rooms are cut.
+    /// A reopened feed resumes from its position, or its rooms are interrupted.
     FeedResumes,
-    /// A stream is of one epoch.
+    /// A feed stream belongs to one epoch.
     FeedBoundToEpoch,
-    /// A room is fed when the last request for it was answered, not one before it was left.
+    /// A room becomes ready only on the confirmation of its latest join, not of an earlier one.
     FeedAwaitsLatestJoin,
-    /// A gap in a feed is noticed.
+    /// A subscriber detects a missing feed message.
     FeedInOrder,
-    /// Old homes cannot write.
+    /// A connection cannot write a record that another has taken over.
     RejectFormerRecordOwner,
-    /// A record that lacks what an offset's socket had written is of no use to it.
+    /// A takeover fails if the record lacks the write that the client's offset names.
     RecordCoversOffset,
-    /// A home whose change was lost with a branch is not written over silently.
+    /// A connection whose record change was lost with a branch is closed, not silently overwritten.
     DetectRecordFork,
-    /// Records are put again in a new epoch.
+    /// Connections rewrite their records in each new epoch.
     #[cfg(test)]
     RewriteRecords,
-    /// A position is the later of the room's start and the cursor.
+    /// A room is read from the later of its join position and the cursor.
     ReadFromLaterPosition,
-    /// And both must be on the branch.
+    /// Both the join position and the cursor must be on the owner's branch.
     BothPositionsOnBranch,
-    /// A recovered socket's cursor goes on from the offset that was presented.
+    /// A recovered socket's cursor continues from the presented offset.
     ContinueCursor,
-    /// An offset of an earlier pid says nothing.
+    /// An offset from an earlier pid is ignored.
     IgnoreStaleOffset,
-    /// A room is left when that is written.
+    /// A socket receives a room's events until its leave is committed.
     #[cfg(test)]
     LeaveAfterCommit,
-    /// What is read ends where the feed is.
+    /// A recovery reads only up to the feed's position.
     ReadUpToFeed,
-    /// A client goes on with a feed only where that has been, too.
+    /// A client that is ahead of the feed must retry.
     NotAheadOfFeed,
-    /// A client whose home lost the record, after a write that is not kept, is told.
+    /// A client's offset is invalidated if its record is lost after a write without a quorum.
     #[cfg(test)]
     InvalidateOffset,
     /// Events that are accepted without a quorum are tracked until they are confirmed.
     TrackUnconfirmed,
-    /// So is an event of an earlier epoch, once a retry of it is accepted without a quorum.
+    /// An event of an earlier epoch is tracked as unconfirmed once its retry is accepted without a
+    /// quorum.
     TrackRetried,
-    /// Only the owner of a kept epoch confirms them.
+    /// Only the owner of a quorum-committed epoch confirms events.
     ConfirmOnlyWithQuorum,
     /// A gap disconnects the room's clients.
     GapInterruptsFeed,
     /// No client recovers across a gap.
     GapFailsRecovery,
-    /// An owner that sees no quorum stops answering `kept`.
+    /// An owner that sees no quorum stops reporting its entries as quorum-committed.
     DemoteWithoutQuorum,
     /// A majority of the current voters agrees on the next roster.
     RosterMajority,
@@ -123,19 +124,19 @@ pub(crate) enum Rule {
     ReproposeAcceptedRoster,
     /// The roster changes by one voter at a time.
     SingleVoterChange,
-    /// A change of the roster copies the latest reigns to a majority.
+    /// A roster change copies the latest assignments to a majority.
     TransferAssignments,
     /// Epochs start above the promises that were given under earlier rosters.
     EpochFloor,
     /// Only promises that were given under the opener's roster count.
     FenceSeal,
-    /// A node stores no reign if its roster has changed since its promise.
+    /// A node stores no assignment if its roster has changed since its promise.
     FenceInstall,
-    /// Only voters hold the copies of a kept epoch.
+    /// Only voters hold the replicas of a quorum-committed epoch.
     OnlyVotersHoldSlots,
     /// No removal takes the roster below the configured size.
     KeepMinimumSize,
-    /// A dead voter that may hold a last copy is awaited.
+    /// Removal of a dead voter is delayed if it may hold a slot's last replica.
     AwaitLastReplica,
     /// A draining node waits until its successors have all of its history.
     AwaitSuccessors,
@@ -148,5 +149,5 @@ pub(crate) enum Rule {
     DetectClones,
 }
 
-/// The rules of slots.
+/// The set of enabled rules: all of them, except in mutation tests.
 pub(crate) type Rules = tidings_cluster::proto::RuleSet<Rule>;

@@ -1,4 +1,4 @@
-//! Arbitrary values for property tests of all that is written as bytes.
+//! Proptest strategies for all types that are sent or stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -11,7 +11,7 @@ use proptest::{collection, option};
 use super::ids::MAX_SEQ;
 use super::{EpochChain, EpochId, NodeId, QuorumBasis, RecordOwner, RosterId};
 
-/// What is made of others says in `wire` which they are.
+/// Generates arbitrary values of a type. The macros in `wire` implement it for composite types.
 pub(super) trait Sample: Debug + Sized + 'static {
     fn sample() -> BoxedStrategy<Self>;
 }
@@ -30,7 +30,7 @@ samples! {
     bool = any::<bool>();
     u8 = any::<u8>();
     u32 = any::<u32>();
-    // Something that is counted.
+    // Counters are bounded by `MAX_SEQ`.
     u64 = 0..=MAX_SEQ;
     Bytes = collection::vec(any::<u8>(), 0..6).prop_map(Bytes::from);
     NodeId = any::<u64>().prop_map(NodeId);
@@ -54,7 +54,8 @@ samples! {
     (A, B, C) where A, B, C = (A::sample(), B::sample(), C::sample());
 }
 
-/// Each epoch is so much above the one before, and that one was so long.
+/// Builds a valid chain. Each step is a counter increment, a random part, and the length of the
+/// previous epoch.
 fn chain_from_steps(steps: Vec<(u64, u64, u64)>) -> EpochChain {
     let (mut counter, mut start) = (0, 1);
     let epochs = steps.into_iter().map(|(up, random, length)| {

@@ -3,31 +3,32 @@
 use super::replica::Role;
 use super::{EpochId, NodeId, Position, SlotNo, Slots};
 
-/// A slot as this node sees it.
+/// This node's view of a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SlotView {
-    /// Who is taken for its owner, since which epoch.
+    /// Epoch and id of the presumed owner.
     pub owner: Option<(EpochId, NodeId)>,
-    /// What there is to say if that is this node.
+    /// Details that are available only if this node is the owner.
     pub owned: Option<OwnedSlotStatus>,
-    /// Bytes of memory that the log takes; [`Limits::memory`](super::Limits::memory) bounds the sum.
+    /// Memory used by the log. [`LogLimits::max_memory_bytes`](super::LogLimits::max_memory_bytes)
+    /// bounds the sum over all slots.
     pub memory_bytes: u64,
 }
 
-/// What an owner knows of a slot.
+/// Status of a slot that this node owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedSlotStatus {
-    /// Who holds it: itself, and the follower.
+    /// This node, then the follower if there is one.
     pub replica_set: Vec<NodeId>,
-    /// Whether a quorum knows that.
+    /// Whether a quorum has stored the epoch's assignment.
     pub quorum_committed: bool,
-    /// Up to where it can be read.
+    /// Position up to which the log is committed.
     pub commit: Position,
-    /// Entries in its log that can be read.
+    /// Number of readable entries.
     pub entries: usize,
-    /// Records of connections.
+    /// Number of recovery records.
     pub records: usize,
-    /// Nodes that are fed.
+    /// Number of nodes that receive a feed.
     pub subscriber_nodes: usize,
 }
 
@@ -37,7 +38,7 @@ impl Slots {
         self.replicas.iter().map(|it| it.unconfirmed.len()).sum()
     }
 
-    /// How a slot is.
+    /// Returns this node's view of a slot.
     pub(crate) fn slot_view(&self, slot: SlotNo) -> SlotView {
         let Some(replica) = self.replicas.get(usize::from(slot)) else {
             return SlotView::default();

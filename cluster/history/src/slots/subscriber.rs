@@ -1,7 +1,8 @@
-//! Listening to a slot's rooms: the side of the node that is fed.
+//! The subscriber's side of a slot's feed.
 //!
-//! One stream per slot, numbered; a gap, another owner or silence means a new stream that goes on
-//! at the position. Rooms for which that cannot be proved are cut: their sockets must be closed.
+//! Each slot has one stream of numbered messages. A missing message, a new owner or a timeout
+//! starts a new stream that resumes from the last position. Rooms that cannot resume without a
+//! possible gap are interrupted, and their sockets must be closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,56 +14,56 @@ use super::{
     Action, Entry, EntryBody, EpochId, IdGenerator, NodeId, Position, Room, SlotMessage, SlotNo,
 };
 
-/// How long an answer of the owner is waited for.
+/// Time to wait for the owner's reply before the stream is reopened.
 const RESPONSE_TIMEOUT_MS: u64 = 700;
 
 #[derive(Clone, Debug, Default)]
 struct JoinedRoom {
-    /// Everything of it after the position comes on the stream.
+    /// Whether the stream delivers all of the room's entries after the current position.
     is_ready: bool,
-    /// The present stream was asked for it.
+    /// Whether the room was requested on the current stream.
     is_requested: bool,
-    /// By which of the changes that want a room.
+    /// Index of the room's latest request among the stream's room additions.
     add_request_no: u64,
-    /// Which of the epochs that were heard of was the first since it is ready.
+    /// Index in `FeedSubscriber::epochs` of the epoch in which the room became ready.
     first_epoch_index: usize,
-    /// Nothing came of it after this.
+    /// Sequence number after which the room has had no events.
     last_event_seq: u64,
-    /// Who waits to be told from where on.
+    /// Ids of the joins that wait for their start position.
     pending_joins: Vec<u64>,
 }
 
-/// What a node hears of one slot.
+/// A node's subscription to the rooms of one slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FeedSubscriber {
     owner: Option<(EpochId, NodeId)>,
     stream: u64,
     is_open: bool,
     requested_at_ms: u64,
-    /// The next message of the stream, and the next change that is asked for.
+    /// Index of the next expected message. `change_count` is that of the next `FeedChange`.
     next_index: u64,
     change_count: u64,
-    /// How many of the changes wanted a room, and how many of those were answered, in order.
+    /// Number of room additions requested on this stream. The owner confirms them in order.
     adds_requested: u64,
     adds_confirmed: u64,
-    /// How much the owner said that it had sent.
+    /// Number of messages sent according to the owner's last heartbeat.
     reported_sent_count: u64,
-    /// More was asked for.
+    /// Whether a `FeedMore` request is unanswered.
     awaits_more: bool,
     position: Option<Position>,
     rooms: BTreeMap<Room, JoinedRoom>,
-    /// Epochs of the branch that is heard, in the order in which they were. Sixteen bytes for each
-    /// owner that the slot has while anybody here listens.
+    /// Epochs seen on the feed, in order. Grows by 16 bytes with each change of owner for as long
+    /// as the slot has subscribers here.
     epochs: Vec<EpochId>,
 }
 
 impl FeedSubscriber {
-    /// Up to where everything of the joined rooms was delivered.
+    /// Returns the position up to which all entries of the joined rooms were delivered.
     pub(super) fn position(&self) -> Option<Position> {
         self.position
     }
 
-    /// Whether a room is fed.
+    /// Returns whether a room's feed is running.
     pub(super) fn is_ready(&self, room: &Room) -> bool {
         self.rooms.get(room).is_some_and(|joined| joined.is_ready)
     }
@@ -75,9 +76,12 @@ impl FeedSubscriber {
         self.rooms.is_empty()
     }
 
-    /// A place in a room, of a member that is here since, so that it does not age: if nothing came
-    /// after it, then where the feed is, else on the branch of the present epoch. It was given while
-    /// the room was fed here, without a break since: so it is on this branch.
+    /// Rewrites a member's position in a room in terms of the current epoch, so that it stays
+    /// verifiable. If the room has had no events since, the position also advances to that of the
+    /// feed.
+    ///
+    /// Returns `None` unless the room's feed has run without interruption since the position was
+    /// issued, which proves that it is on this branch.
     pub(super) fn renew_position(&self, room: &Room, position: Position) -> Option<Position> {
         let (joined, current) = (self.rooms.get(room)?, self.position?);
         let known = self.epochs.get(joined.first_epoch_index..)?;
@@ -91,8 +95,8 @@ impl FeedSubscriber {
         })
     }
 
-    /// The owner is asked where it is, though the room is fed: the feed may have stood still for
-    /// long, if nothing came of its rooms, and a client that comes from elsewhere be ahead of it.
+    /// Adds a join for a room. Asks the owner for its position even if the feed is running: an idle
+    /// feed may be far behind, and a client from another node may be ahead of it.
     pub(super) fn join(
         &mut self,
         slot: SlotNo,
@@ -110,7 +114,7 @@ impl FeedSubscriber {
         let Some((_, owner)) = self.owner.filter(|_| self.is_open) else {
             return;
         };
-        // Whatever is asked meanwhile, what was asked before is not waited for any longer.
+        // New requests must not extend the timeout of earlier ones.
         if !self.awaits_response() {
             self.requested_at_ms = context.now.monotonic_ms;
         }
@@ -131,7 +135,7 @@ impl FeedSubscriber {
         }
     }
 
-    /// Whether the owner has been asked for something and has not answered.
+    /// Returns whether a request to the owner is unanswered.
     pub(super) fn awaits_response(&self) -> bool {
         let awaits = |joined: &JoinedRoom| joined.is_requested && !joined.pending_joins.is_empty();
         !self.is_open || self.awaits_more || self.rooms.values().any(awaits)
@@ -159,7 +163,7 @@ impl FeedSubscriber {
         }
     }
 
-    /// Asks again what was not answered.
+    /// Follows a change of owner, and reopens the stream if a request has timed out.
     pub(super) fn tick(
         &mut self,
         replica: &SlotReplica,
@@ -174,7 +178,7 @@ impl FeedSubscriber {
         }
     }
 
-    /// Goes to another owner.
+    /// Reopens the stream if the slot has a new owner or epoch.
     pub(super) fn switch_owner(
         &mut self,
         replica: &SlotReplica,
@@ -212,7 +216,8 @@ impl FeedSubscriber {
         context.send(owner, slot, message);
     }
 
-    /// What an owner says that it has sent. True if the stream is to be opened again.
+    /// Handles the owner's count of sent messages. Returns whether the stream must be reopened, or
+    /// `None` if it is not the current stream.
     pub(super) fn on_heartbeat(&mut self, from: NodeId, stream: u64, sent: u64) -> Option<bool> {
         if self.stream != stream || self.owner.map(|it| it.1) != Some(from) {
             return None;
@@ -222,7 +227,7 @@ impl FeedSubscriber {
         Some(is_behind)
     }
 
-    /// The next of a stream. True if one before it is missing.
+    /// Handles the next message of the stream. Returns true if an earlier message is missing.
     pub(super) fn on_data(
         &mut self,
         slot: SlotNo,
@@ -284,7 +289,7 @@ impl FeedSubscriber {
         false
     }
 
-    /// Delivers the entries of the rooms that are fed, and cuts a room at its gap.
+    /// Delivers the entries of ready rooms, and interrupts a room when it reaches a gap.
     fn deliver(&mut self, slot: SlotNo, mut entries: Vec<Arc<Entry>>, context: &mut Context) {
         while !entries.is_empty() {
             let gap_at = entries.iter().position(|entry| entry.is_gap());
@@ -303,7 +308,7 @@ impl FeedSubscriber {
             if !entries.is_empty() {
                 context.actions.push(Action::Deliver { slot, entries });
             }
-            // Before any later entry, which would move the clients' cursors past the gap.
+            // Interrupt before any later entry, which would move the clients' cursors past the gap.
             if let Some(EntryBody::Event { room, .. }) = gap.as_ref().map(|gap| &gap.body)
                 && self.is_ready(room)
                 && context.rules.is_enabled(Rule::GapInterruptsFeed)

@@ -1,4 +1,5 @@
-//! Tests of a cluster of one: it runs the same code, and sends nothing.
+//! Unit tests of the core. Those in this file use a single node, which runs the same code and sends
+//! nothing.
 
 mod bench;
 mod chunking;
@@ -13,7 +14,7 @@ use bytes::Bytes;
 
 use super::*;
 
-/// So many entries in a message.
+/// Returns settings with at most this many entries per message.
 pub(super) fn settings_with_chunk_entries(max_chunk_entries: usize) -> SlotSettings {
     SlotSettings {
         max_chunk_entries,
@@ -35,7 +36,8 @@ fn now(monotonic_ms: u64) -> ClockReading {
     }
 }
 
-/// Does what there is to do on a perfect disk; returns the rest, and how often the disk was asked.
+/// Executes all disk actions instantly. Returns the other actions, the number of stores and the
+/// number of fsyncs.
 fn run_actions(slots: &mut Slots, ms: u64) -> (Vec<Action>, usize, usize) {
     let (mut other_actions, mut stores, mut syncs) = (Vec::new(), 0, 0);
     loop {
@@ -89,7 +91,7 @@ fn single_node_owns_all_slots_without_sending_messages() {
             .iter()
             .any(|action| matches!(action, Action::Send { .. }))
     );
-    // Per slot, the promise and the reign are written through, and the chain is stored.
+    // Per slot, the promise and the assignment are fsynced, and the chain is stored.
     assert_eq!((stores, syncs), (256, 512));
 }
 
@@ -100,7 +102,7 @@ fn appends_share_one_store_and_are_delivered() {
     let room = Bytes::from_static(b"trades:u1");
     let slot = slot_of("trades:u1");
     slots.tick(now(100));
-    // It is fed at once.
+    // The feed starts immediately.
     slots.join(1, slot, &room, now(200));
     let (actions, ..) = run_actions(&mut slots, 200);
     let joined = |action: &Action| matches!(action, Action::Joined { request_id: 1, .. });
@@ -116,7 +118,7 @@ fn appends_share_one_store_and_are_delivered() {
         );
     }
     let (actions, stores, syncs) = run_actions(&mut slots, 200);
-    // Those that come together are stored together.
+    // Appends of the same turn are stored in one batch.
     assert_eq!((stores, syncs), (1, 0));
     let at = |request_id| {
         let mut responses = actions.iter().filter_map(|action| match action {
@@ -151,7 +153,7 @@ fn join_starts_at_owner_commit_position() {
     slots.tick(now(100));
     slots.join(1, slot, &room, now(200));
     run_actions(&mut slots, 200);
-    // Nothing comes of the room itself, so the feed stands still.
+    // The event is for another room, so the feed does not advance.
     let other = Bytes::from_static(b"portfolio:u1");
     let (id, payload) = (Bytes::from_static(b"a"), Bytes::from_static(b"!"));
     let emit = SlotRequest::Emit {

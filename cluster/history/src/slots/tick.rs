@@ -1,11 +1,11 @@
-//! Triggers that time brings: when a slot is opened, and what else is due.
+//! Periodic work on each slot: retries, trimming, and deciding when to start a failover.
 
 use super::Action;
 use super::context::Context;
 use super::replica::{Role, SlotReplica};
 use super::rules::Rule;
 
-/// How long a node must be the first in the order of a slot before it opens it.
+/// Time for which a node must be a slot's preferred owner before it opens the slot.
 const OPEN_DELAY_MS: u64 = 1000;
 /// Maximum number of slots that a node opens at once although they have an owner. Emits to a slot
 /// wait while it is being opened, and on a node that is short of CPU all take longer with each.
@@ -23,13 +23,13 @@ impl SlotReplica {
         self.reconcile_ownership(context);
     }
 
-    /// Up to where entries may be dropped.
+    /// Returns the sequence number up to which entries may be trimmed, if any may be.
     fn trim_limit(&self) -> Option<u64> {
         match &self.role {
             Role::Owner(owner_state) => Some(owner_state.commit_seq),
-            // An owner that is being opened answers for what it has.
+            // An opener must be able to serve the log that it reported.
             Role::Opening(_) => None,
-            // What has just come may still be fed from here.
+            // Entries that have just arrived may still be needed for an early notification.
             _ => Some(
                 self.pending_notifications
                     .first_needed_seq()
@@ -40,12 +40,12 @@ impl SlotReplica {
         }
     }
 
-    /// When the oldest entry was taken that may be dropped.
+    /// Returns the append time of the oldest entry that may be evicted.
     pub(super) fn oldest_evictable_at_ms(&self) -> Option<u64> {
         Some(self.log.oldest_evictable(self.trim_limit()?)?.0)
     }
 
-    /// Drops some of the oldest entries, as far as that is needed.
+    /// Evicts some of the oldest entries, to free up to `excess` bytes.
     pub(super) fn evict_oldest(&mut self, excess: u64, context: &mut Context) {
         let Some(up_to) = self.trim_limit() else {
             return;
@@ -66,6 +66,8 @@ impl SlotReplica {
         context.store(self.slot, writes, None);
     }
 
+    /// Reconciles this node's role with the placement order and the peers' claims: demotes or
+    /// closes its epoch, or starts a failover.
     fn reconcile_ownership(&mut self, context: &mut Context) {
         let now_ms = context.now.monotonic_ms;
         if matches!(self.role, Role::Opening(_)) {
@@ -74,8 +76,8 @@ impl SlotReplica {
         let owner = self.owner(context);
         let has_agreed_roster = context.membership.agreed.is_some();
         if let Role::Owner(owner_state) = &mut self.role {
-            // Rule *demote*: the majority may remove both copies, and go on without them.
-            // After a pause of this process, the others' silence says nothing.
+            // Rule *demote*: the majority may remove both replicas and continue without them. After
+            // a pause of this process, though, silence does not mean that peers are dead.
             let is_cut_off = !context.has_quorum() && !context.in_resume_grace();
             if owner_state.quorum_committed
                 && has_agreed_roster
@@ -86,7 +88,8 @@ impl SlotReplica {
                 context.actions.push(Action::Demoted { slot: self.slot });
             }
             if owner.is_some_and(|(_, node)| node != context.id) {
-                // Another could open without this node; what is appended here has no future.
+                // Another node has opened the slot without this one, so further appends here would
+                // be lost.
                 return self.close(context);
             }
             if owner_state.is_follower_late(now_ms) {
@@ -110,7 +113,8 @@ impl SlotReplica {
         }
     }
 
-    /// A slot whose copies are all on draining nodes goes first: it is lost if their time runs out.
+    /// Returns the limit on concurrent opens. It is doubled for a slot whose replicas are all
+    /// draining, since that slot is lost if they run out of time.
     fn max_openings(&self, context: &Context) -> usize {
         let is_ready = |node| context.view.ready.contains(node);
         match &self.assignment {
@@ -121,7 +125,7 @@ impl SlotReplica {
         }
     }
 
-    /// Whether it is for this node to open the slot.
+    /// Returns whether this node is the slot's preferred owner and a new epoch is needed.
     fn should_open(&self, context: &Context) -> bool {
         let order = context.placement_order(self.slot);
         if order.first() != Some(&context.id) {
@@ -132,8 +136,8 @@ impl SlotReplica {
         };
         let can_reach_quorum =
             context.has_quorum() && (order.len() > 1 || context.cluster_size() == 1);
-        // A quorum of the larger cluster must know who held the slot, too. A change of an agreed
-        // roster sees to that itself.
+        // A quorum of the larger cluster must also store the assignment. A change of an agreed
+        // roster does that itself.
         let has_grown = context.cluster_size() > owner_state.cluster_size
             && context.membership.agreed.is_none()
             && context.rules.is_enabled(Rule::ReopenOnGrowth);

@@ -1,10 +1,11 @@
 //! Events that were accepted without a quorum, and the gaps that report their loss.
 //!
-//! An epoch that is not kept may be dropped with its branch. Clients that were fed from it notice,
-//! as their positions are not on the surviving branch. The room's other clients cannot notice. So
-//! the nodes of such an epoch store where each room's latest event is, until the owner of a kept
-//! epoch has confirmed it. If that owner does not have the event, it first appends a *gap* to the
-//! room. A gap disconnects the room's clients, and fails every recovery across it.
+//! An epoch that is not quorum-committed may be dropped with its branch. Clients that received its
+//! events notice, as their positions are not on the surviving branch. The room's other clients
+//! cannot notice. The replicas of such an epoch therefore store the position of each room's latest
+//! event until the owner of a quorum-committed epoch has confirmed it. If that owner does not have
+//! the event, it first appends a *gap* to the room. A gap disconnects the room's clients and fails
+//! every recovery across it.
 
 use std::collections::BTreeMap;
 
@@ -104,9 +105,9 @@ impl SlotReplica {
         self.mark_unconfirmed(seq, self.log.end_seq, writes, context);
     }
 
-    /// Rule *unconfirmed*: responds, without a quorum, to a retried emit whose event an earlier epoch
-    /// appended. That epoch may have been kept and never have committed the event, so the event is
-    /// tracked first.
+    /// Rule *unconfirmed*: responds, without a quorum, to a retried emit whose event an earlier
+    /// epoch appended. That epoch may have had a quorum and never have committed the event, so the
+    /// event is tracked first.
     pub(super) fn respond_to_retry(
         &mut self,
         seq: u64,
@@ -122,7 +123,7 @@ impl SlotReplica {
         context.store(self.slot, writes, Some(after_write));
     }
 
-    /// Tracks the events in `(after, upto]`.
+    /// Tracks the events in `(after, up_to]`.
     fn mark_unconfirmed(
         &mut self,
         after: u64,
@@ -168,8 +169,8 @@ impl SlotReplica {
         context.send(owner, self.slot, SlotMessage::Confirm { events });
     }
 
-    /// Rule *gap*: confirms the events that are committed here or whose gap is, and appends a gap
-    /// for each that is lost. The requester retries until all are confirmed.
+    /// Rule *gap*: confirms each event that is committed here or whose gap is committed, and
+    /// appends a gap for each lost one. The requester retries until all are confirmed.
     pub(super) fn on_confirm(
         &mut self,
         from: NodeId,
@@ -216,14 +217,15 @@ impl SlotReplica {
     }
 }
 
-/// The id of the gap for a lost event, so that a repeated request appends no second one.
+/// Returns the id of the gap for a lost event. It is deterministic, so that a retry appends no
+/// second gap.
 fn gap_id(lost: Position) -> Bytes {
     let mut id = BytesMut::new();
     id.put_u8(GAP_PREFIX);
     id.put_u64(lost.epoch.counter);
     id.put_u64(lost.epoch.random);
     id.put_u64(lost.seq);
-    // No suffix of it may be mistaken for `MANY`.
+    // Ensures that the id does not end with `MULTI_ROOM_SUFFIX`.
     id.put_u8(0);
     id.freeze()
 }

@@ -1,8 +1,8 @@
-//! Messages as bytes: the slot, one byte for the kind, then numbers in big-endian order, texts
-//! after their length, lists after their count.
+//! Wire encoding of messages: the slot, a kind byte, then the fields. Numbers are big-endian; byte
+//! strings and lists are prefixed with their length.
 //!
-//! A kind that this version does not know is a message to skip, not an error. What a known kind
-//! says must be just that, to the last byte.
+//! A message of an unknown kind is skipped without an error. A message of a known kind must decode
+//! exactly, with no trailing bytes.
 
 mod fields;
 
@@ -12,11 +12,11 @@ use super::{SlotMessage, SlotNo, SlotRequest, SlotResponse};
 use fields::kinds;
 pub(super) use fields::{WireField, WireReader};
 
-/// Bytes that are not a message.
+/// Error for bytes that are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message of kind {kind} about a slot is damaged")]
 pub(crate) struct DecodeError {
-    /// The kind that it claims to be; 0 if there is none.
+    /// The message's kind byte, or 0 if it has none.
     pub kind: u8,
 }
 
@@ -79,7 +79,7 @@ kinds! {
 }
 
 impl SlotMessage {
-    /// The bytes to send.
+    /// Encodes the message for the given slot.
     pub(crate) fn encode(&self, slot: SlotNo) -> Bytes {
         let mut out = BytesMut::with_capacity(64);
         out.put_u8(slot);
@@ -87,8 +87,8 @@ impl SlotMessage {
         out.freeze()
     }
 
-    /// Reads what a peer sent, and about which slot; none if only a later version knows its kind.
-    /// Texts share its memory.
+    /// Decodes a message and its slot. Returns `None` for a kind from a later version. Byte strings
+    /// in the result share the input's buffer.
     pub(crate) fn decode(bytes: Bytes) -> Result<Option<(SlotNo, Self)>, DecodeError> {
         let mut input = WireReader(bytes);
         let head = u8::read_from(&mut input).zip(u8::read_from(&mut input));

@@ -1,5 +1,5 @@
-//! Roughly how fast it is: `cargo test -p tidings-history --release tests::speed --
-//! --ignored --nocapture`.
+//! Rough benchmarks:
+//! `cargo test -p tidings-history --release tests::bench -- --ignored --nocapture`.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::harness::{Host, Node, ThreeNodeCluster, bytes};
 
-/// One after the other; then as many as may be under way.
+/// Measures the latency of sequential appends, then the throughput of pipelined ones.
 async fn measure(label: &str, node: &Node) {
     let payload = Bytes::from(vec![7; 200]);
     let mut took: Vec<Duration> = Vec::new();
@@ -53,7 +53,7 @@ async fn bench_appends() {
     measure("three, a flush of 1 to 2 ms", &cluster.nodes[0]).await;
 }
 
-/// What this process has used of the processor, by the kernel's count of hundredths of a second.
+/// Returns the process's CPU time, with the kernel's resolution of 10 ms.
 fn process_cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = stat

@@ -1,4 +1,4 @@
-//! Faults: nodes, links and disks that fail, for a while or for good.
+//! Tests with failing nodes, links and disks.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use super::harness::{Node, ThreeNodeCluster, bytes, payload_text};
 use crate::slots::slot_of;
 use crate::{AppendReceipt, HistoryEvent};
 
-/// What a room's log holds.
+/// Returns the payloads in a room's history.
 async fn room_log(node: &Node, room: &str) -> Vec<String> {
     let read = node
         .history
@@ -17,7 +17,7 @@ async fn room_log(node: &Node, room: &str) -> Vec<String> {
     read.entries.iter().map(|it| payload_text(it)).collect()
 }
 
-/// The next so many entries, or those before a cut.
+/// Receives up to `count` payloads, stopping at an interruption. Also returns whether one occurred.
 async fn recv_until_interrupt(node: &mut Node, count: usize) -> (Vec<String>, bool) {
     let mut received = Vec::new();
     while received.len() < count {
@@ -33,7 +33,7 @@ async fn recv_until_interrupt(node: &mut Node, count: usize) -> (Vec<String>, bo
     (received, false)
 }
 
-/// Emits again and again until it is as it should be.
+/// Emits repeatedly until a receipt satisfies the predicate.
 async fn emit_until(
     node: &Node,
     id: &str,
@@ -70,7 +70,7 @@ async fn one_branch_survives_partition_and_other_side_is_interrupted() {
             .quorum_committed
     );
     cluster.isolate(isolated);
-    // The side of one goes on, and says what that is worth; so does the other.
+    // Both sides keep accepting emits, and report whether they have a quorum.
     let alone = emit_until(&cluster.nodes[isolated], "alone", |receipt| {
         !receipt.quorum_committed
     })
@@ -101,8 +101,8 @@ async fn one_branch_survives_partition_and_other_side_is_interrupted() {
         receipt.quorum_committed && receipt.replica_count == 2,
         "{receipt:?}"
     );
-    // The other side's branch goes on. Its listeners may be cut off as well, if they ask the side
-    // of one first; until then they have heard nothing else.
+    // The majority's branch survives. Its subscribers may be interrupted too, if they contact the
+    // isolated node first, but until then they receive only that branch.
     let full_log = room_log(&cluster.nodes[isolated], "trades:u1").await;
     let (received, is_interrupted) =
         recv_until_interrupt(&mut cluster.nodes[other], full_log.len()).await;

@@ -1,4 +1,4 @@
-//! A disk in memory, and a node on it.
+//! Test harness: an in-memory store, and nodes that run on it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ use tidings_cluster::{
     StartError,
 };
 
-/// What a disk holds.
+/// The contents of a `MemoryStore`.
 #[derive(Debug, Default)]
 struct StoredRows {
     rows: MemoryRows,
@@ -31,7 +31,7 @@ struct StoredRows {
     node_id: Option<NodeId>,
 }
 
-/// A disk that can be slow and can fail.
+/// An in-memory `HistoryStore` that can be made slow or failing.
 #[derive(Debug, Default)]
 pub(super) struct MemoryStore {
     contents: Mutex<StoredRows>,
@@ -76,7 +76,7 @@ impl HistoryStore for MemoryStore {
     }
 }
 
-/// Takes nothing but what is about recoverable rooms.
+/// A cluster application that ignores everything.
 struct NoopApplication;
 
 impl Application for NoopApplication {
@@ -95,7 +95,7 @@ impl Application for NoopApplication {
     fn on_event(&self, _change: ClusterEvent) {}
 }
 
-/// Three nodes that own all slots among them, with two copies of each.
+/// Three nodes that share all slots, with two replicas of each.
 pub(super) struct ThreeNodeCluster {
     pub(super) key: String,
     pub(super) hosts: Vec<Host>,
@@ -108,7 +108,7 @@ impl ThreeNodeCluster {
         Self::start_on(hosts.collect()).await
     }
 
-    /// As [`Three::start`], with networks that can be cut.
+    /// Like [`ThreeNodeCluster::start`], but behind relays that can partition the network.
     pub(super) async fn start_behind_relays(size: u64) -> Self {
         let mut hosts = Vec::new();
         for id in 1..=3 {
@@ -146,14 +146,14 @@ impl ThreeNodeCluster {
         self.wait_until_balanced(3).await;
     }
 
-    /// Waits until every slot has an owner of which a quorum knows, and a follower, and so many
-    /// nodes have their share.
+    /// Waits until every slot has a quorum-committed owner and a follower, and at least `share`
+    /// nodes own a fair share.
     pub(super) async fn wait_until_balanced(&self, share: usize) {
         let started_at = Instant::now();
         loop {
             let stats: Vec<HistoryStats> = self.nodes.iter().map(|it| it.history.stats()).collect();
             let owned: u64 = stats.iter().map(|it| it.owned_slots).sum();
-            // A share may be smaller than another, but none is none.
+            // Shares are uneven, but none is tiny.
             let ready = stats.iter().filter(|it| it.owned_slots > 40).count();
             if owned == 256
                 && ready >= share
@@ -166,7 +166,7 @@ impl ThreeNodeCluster {
         }
     }
 
-    /// Which node owns a slot, as the first one knows it.
+    /// Returns the index of a slot's owner, according to the first node.
     pub(super) async fn owner(&self, slot: SlotNo) -> usize {
         let status = self.nodes[0].history.status().await;
         let owner = status[usize::from(slot)].owner.clone().expect("an owner");
@@ -176,7 +176,7 @@ impl ThreeNodeCluster {
             .expect("one of them")
     }
 
-    /// Cuts a node off from the others.
+    /// Partitions a node from the others.
     pub(super) fn isolate(&self, at: usize) {
         let relay = |host: &Host| host.relay.clone().expect("a relay");
         for other in self.hosts.iter().filter(|it| it.id != self.hosts[at].id) {
@@ -185,30 +185,30 @@ impl ThreeNodeCluster {
         }
     }
 
-    /// Joins all again.
+    /// Removes all partitions.
     pub(super) fn heal(&self) {
         let relays = self.hosts.iter().filter_map(|host| host.relay.as_ref());
         relays.for_each(|relay| relay.heal());
     }
 
-    /// Kills a node; returns the others.
+    /// Kills a node and removes it from the cluster's lists.
     pub(super) fn kill(&mut self, at: usize) {
         drop(self.nodes.remove(at));
         self.hosts.remove(at);
     }
 }
 
-/// What lasts of a node.
+/// The state of a node that survives restarts.
 pub(super) struct Host {
     pub(super) id: NodeId,
     boot: u64,
     pub(super) size: u64,
-    /// The machine lost power since the last start.
+    /// Whether the machine has lost power since the last start.
     pub(super) is_unclean: bool,
     pub(super) disk: Arc<MemoryStore>,
-    /// Where it listens, once it has.
+    /// The listening address. The port is assigned at the first start.
     listen_addr: SocketAddr,
-    /// The network in front of it, if that can be cut.
+    /// The relay in front of the node, if the test needs partitions.
     relay: Option<Arc<UdpRelay>>,
 }
 
@@ -225,7 +225,7 @@ impl Host {
         }
     }
 
-    /// Starts as one of a cluster, on a runtime of its own, and waits until it is ready.
+    /// Starts the node as a cluster member on its own runtime, and waits until it is ready.
     pub(super) async fn join(&mut self, key: &str, seeds: &[SocketAddr]) -> Node {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
@@ -246,7 +246,7 @@ impl Host {
         let cluster = loop {
             let started = runtime.spawn(Cluster::start(config.clone(), Arc::new(NoopApplication)));
             match started.await.unwrap() {
-                // One that was killed a moment ago may still hold the socket.
+                // A node that was just killed may still hold the socket.
                 Err(StartError::Bind { .. }) => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -265,13 +265,13 @@ impl Host {
         node
     }
 
-    /// Where others reach it.
+    /// Returns the address at which peers reach the node.
     pub(super) fn address(&self) -> SocketAddr {
         let relay = self.relay.as_ref();
         relay.map_or(self.listen_addr, |relay| relay.address())
     }
 
-    /// Puts a network that can be cut in front of it.
+    /// Puts a `UdpRelay` in front of the node.
     async fn behind_relay(mut self) -> Self {
         let free = std::net::UdpSocket::bind(self.listen_addr).unwrap();
         self.listen_addr = free.local_addr().unwrap();
@@ -279,14 +279,14 @@ impl Host {
         self
     }
 
-    /// The roster and the forgotten ids as they are stored.
+    /// Returns the stored voters and forgotten ids.
     pub(super) fn stored_roster(&self) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let contents = self.disk.contents.lock().unwrap();
         let stored = decode_membership(contents.roster.as_deref().unwrap_or_default()).unwrap();
         (stored.voters, stored.forgotten)
     }
 
-    /// Starts from what the disk has.
+    /// Starts the node from its stored state.
     pub(super) fn start(&mut self, cluster: Option<Cluster>) -> Node {
         self.boot += 1;
         let contents = self.disk.contents.lock().unwrap();
@@ -326,7 +326,7 @@ impl Host {
     }
 }
 
-/// A process.
+/// A running node.
 pub(super) struct Node {
     pub(super) history: History,
     pub(super) events: mpsc::Receiver<HistoryEvent>,
@@ -336,7 +336,7 @@ pub(super) struct Node {
 }
 
 impl Drop for Node {
-    /// Nobody is told: it is as if the process was killed.
+    /// Stops without notifying peers, as if the process had been killed.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -345,7 +345,7 @@ impl Drop for Node {
 }
 
 impl Node {
-    /// Waits until it is so.
+    /// Waits until the node's statistics satisfy the predicate.
     pub(super) async fn wait_until(&self, what: &str, predicate: impl Fn(&HistoryStats) -> bool) {
         let started_at = Instant::now();
         while !predicate(&self.history.stats()) {
@@ -363,7 +363,7 @@ impl Node {
         joining.wait().await.unwrap()
     }
 
-    /// Emits, again with the same id while nobody is there.
+    /// Emits an event, and retries with the same id while the slot is unavailable.
     pub(super) async fn emit(&self, room: &str, id: &str) -> AppendReceipt {
         for _ in 0..5 {
             match self.try_emit(room, id).await {
@@ -386,7 +386,7 @@ impl Node {
         submitted.await.map_err(|_| HistoryError::Closed)?
     }
 
-    /// The payloads of the next so many entries.
+    /// Receives the payloads of the next `count` entries.
     pub(super) async fn next_payloads(&mut self, count: usize) -> Vec<String> {
         let mut next_payloads = Vec::new();
         while next_payloads.len() < count {
@@ -407,7 +407,7 @@ pub(super) fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// An entry's payload.
+/// Returns an entry's payload as a string.
 pub(super) fn payload_text(entry: &Entry) -> String {
     match &entry.body {
         EntryBody::Event { payload, .. } => {

@@ -1,4 +1,4 @@
-//! Nodes over links on loopback.
+//! Tests of several nodes connected over loopback links.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ async fn owner_failover_loses_nothing() {
     let mut cluster = ThreeNodeCluster::start(3).await;
     let (room, slot) = (bytes("trades:u1"), slot_of("trades:u1"));
     let at = cluster.owner(slot).await;
-    // The client's home is the owner.
+    // The client is connected to the slot's owner.
     let owner = &cluster.nodes[at];
     let subscription = owner.join("trades:u1").await;
     let record_owner = RecordOwner {
@@ -145,7 +145,7 @@ async fn drained_node_hands_over_slots() {
     );
     node.history.close().await;
     cluster.wait_until_balanced(2).await;
-    // The last node cannot keep its slots, and opens each only once all the same.
+    // The last node has no quorum, but still opens each slot only once.
     let last = &cluster.nodes[1].history;
     let opens_before = last.stats().slots_opened;
     let second = &cluster.nodes[0].history;
@@ -156,7 +156,7 @@ async fn drained_node_hands_over_slots() {
         "{:?}",
         last.stats()
     );
-    // With nobody left there is nothing to wait for.
+    // The last node has no successor to wait for.
     let started_at = Instant::now();
     let left = cluster.nodes[1]
         .history
@@ -171,7 +171,7 @@ async fn drained_node_hands_over_slots() {
 #[tokio::test]
 async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
     let mut cluster = ThreeNodeCluster::start(1).await;
-    // Two of three: without a third, one more may not go.
+    // With two of three nodes left, no further node may fail.
     let mut gone = cluster.hosts.remove(2);
     drop(cluster.nodes.remove(2));
     cluster.wait_until_balanced(2).await;
@@ -202,7 +202,7 @@ async fn forgotten_node_leaves_roster_and_returns_with_new_id() {
     }
     let new_id = back.history.node_id();
     assert_ne!(new_id, gone.id);
-    // The new id lasts.
+    // The new id survives a restart.
     back.history.close().await;
     assert_eq!(gone.start(None).history.node_id(), new_id);
 }
@@ -217,7 +217,7 @@ async fn single_node_cluster_commits_and_grows() {
         receipt.quorum_committed && receipt.replica_count == 1,
         "{receipt:?}"
     );
-    // Once it has met another, both count.
+    // Once the node has met another, both count towards the quorum.
     let mut other = Host::new(2, 1);
     let other = other.join(&key, &[lone.address()]).await;
     for node in [&other, &node] {

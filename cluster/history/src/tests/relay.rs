@@ -1,4 +1,4 @@
-//! The network in front of a node, which can be cut.
+//! A UDP relay in front of a node, for simulating partitions.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use tokio::net::UdpSocket;
 const MAX_PACKET_BYTES: usize = 64 << 10;
 const LOOPBACK: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
 
-/// Hands on packets to a node and back, but for those of nodes that are cut off from it.
+/// Forwards packets to and from a node, except those of blocked peers.
 pub(super) struct UdpRelay {
     socket: UdpSocket,
     target: SocketAddr,
@@ -29,17 +29,17 @@ impl UdpRelay {
         relay
     }
 
-    /// Where others reach the node.
+    /// Returns the address at which peers reach the node.
     pub(super) fn address(&self) -> SocketAddr {
         self.socket.local_addr().unwrap()
     }
 
-    /// Lets nothing pass between the node and another, by where that listens.
+    /// Drops all packets between the node and the peer that listens at `other`.
     pub(super) fn block(&self, other: SocketAddr) {
         self.blocked.lock().unwrap().insert(other);
     }
 
-    /// Lets everything pass.
+    /// Unblocks all peers.
     pub(super) fn heal(&self) {
         self.blocked.lock().unwrap().clear();
     }
@@ -72,7 +72,7 @@ impl UdpRelay {
     async fn forward_replies(self: Arc<Self>, upstream: Arc<UdpSocket>, to: SocketAddr) {
         let mut packet = vec![0; MAX_PACKET_BYTES];
         loop {
-            // An error says that the node is down, for now.
+            // An error means that the node is down for now.
             let Ok(len) = upstream.recv(&mut packet).await else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! A cluster of one.
+//! Tests of a single node without a cluster.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,7 +20,7 @@ async fn append_is_stored_acknowledged_and_delivered() {
     node.emit("other:u1", "b").await;
     node.emit("trades:u1", "c").await;
     assert_eq!(node.next_payloads(2).await, ["a", "c"]);
-    // A known id returns its first place.
+    // A retry with the same id returns the original position.
     assert_eq!(node.emit("trades:u1", "a").await, first);
     let stats = node.history.stats();
     assert_eq!(
@@ -194,7 +194,7 @@ async fn slow_consumer_causes_backpressure_and_interrupts_feed() {
     let subscription = node.join("a:u1").await;
     let large = vec![7; 4 << 20];
     let mut submitted = Vec::new();
-    // Eight are much, and the ninth waits.
+    // Eight events exceed the backpressure threshold, so the ninth waits.
     for id in 0..8 {
         let id = bytes(&format!("id{id}"));
         let receipt = node.history.submit(bytes("a:u1"), id, large.clone().into());
@@ -205,7 +205,7 @@ async fn slow_consumer_causes_backpressure_and_interrupts_feed() {
         .submit(bytes("a:u1"), bytes("more"), bytes("more"));
     let waits = tokio::time::timeout(Duration::from_millis(200), more);
     assert!(waits.await.is_err());
-    // What a peer's emitter would do.
+    // Bypass the backpressure, as an emitter on another node would.
     for id in 0..9 {
         let id = bytes(&format!("other{id}"));
         let request = crate::slots::SlotRequest::Emit {

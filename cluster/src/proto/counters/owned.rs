@@ -1,4 +1,4 @@
-//! The keys that this node owns: who counts how much, and who must be told.
+//! The counter keys that this node owns: each node's contribution, and which nodes need an answer.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::hash::stable_hash;
 #[derive(Debug)]
 pub(super) struct OwnedCounters {
     keys: ExpiringMap<OwnedCounter>,
-    /// Keys of which somebody must be told.
+    /// Keys for which some node needs an answer.
     changed: VecDeque<Bytes>,
 }
 
@@ -23,15 +23,15 @@ struct OwnedCounter {
     is_queued: bool,
 }
 
-/// What one node counts. By its name and not its start: what it counts after a restart takes the
-/// place of what it counted before.
+/// One node's count for a key. Identified by node name, not generation, so that a count after a
+/// restart replaces the earlier one.
 #[derive(Debug)]
 struct Contribution {
     name: Arc<str>,
     parts: Vec<ExpiringAmount>,
-    /// Whether it must be told what the others count.
+    /// Whether this node must be sent the other nodes' counts.
     needs_answer: bool,
-    /// Whether an answer to it waits for its link already, and will say the latest.
+    /// Whether an answer is already in this node's outbox. It will carry the latest values.
     is_answer_queued: bool,
 }
 
@@ -47,8 +47,8 @@ impl OwnedCounters {
         self.keys.is_empty()
     }
 
-    /// A node counts this. The others must be told; it itself, if this is the first of it or if it
-    /// asks.
+    /// Records a node's count. All other contributors then need an answer, and so does the reporter
+    /// if it is new or requested one.
     pub(super) fn report(
         &mut self,
         from: &Arc<str>,
@@ -59,7 +59,7 @@ impl OwnedCounters {
         let expires_at_ms = parts::last_expiry_ms(&parts).unwrap_or_default();
         let expires_at_ms = expires_at_ms.max(self.keys.expires_at_ms(&key).unwrap_or_default());
         if expires_at_ms == 0 {
-            // It is withdrawn, and nobody knew of it.
+            // A withdrawal of an unknown key.
             return;
         }
         let hash = stable_hash(&key);
@@ -104,8 +104,8 @@ impl OwnedCounters {
         }
     }
 
-    /// One node, or every node, must be told of all that it counts. If it is one, what waited for
-    /// its link is gone.
+    /// Marks all keys of one node, or of all nodes, as needing an answer. For one node, its
+    /// previous outbox is assumed lost.
     pub(super) fn mark_all_for_answer(&mut self, name: Option<&Arc<str>>) {
         for (key, row) in self.keys.iter_mut() {
             let mut is_affected = false;
@@ -123,8 +123,8 @@ impl OwnedCounters {
         }
     }
 
-    /// Takes who must be told of which key, if it can be now; of keys that are another's by now,
-    /// nobody is.
+    /// Takes the node and key pairs that need an answer and whose node is reachable. Keys that this
+    /// node no longer owns are skipped.
     pub(super) fn take_pending_answers(
         &mut self,
         is_own: impl Fn(u64) -> bool,
@@ -154,7 +154,8 @@ impl OwnedCounters {
         pending
     }
 
-    /// Tells one what all the others count; none if it is not known any more that this one counts the key.
+    /// Returns the counts of all nodes except `name`, or `None` if `name` no longer contributes to
+    /// the key.
     pub(super) fn build_answer(
         &mut self,
         key: &Bytes,
@@ -175,7 +176,7 @@ impl OwnedCounters {
         Some(parts::to_relative(&parts::coalesce(unexpired), now_ms))
     }
 
-    /// Drops what has ended.
+    /// Removes expired keys.
     pub(super) fn expire(&mut self, now_ms: u64) {
         self.keys.expire(now_ms);
     }

@@ -1,22 +1,22 @@
-//! Amounts that end by time.
+//! Expiring amounts, the parts that make up a count.
 
-/// A part of a count: for how many milliseconds it counts from now, and how much it is.
+/// A part of a count: its remaining lifetime in milliseconds, and its amount.
 pub(crate) type TtlAmount = (u32, u32);
 
-/// The same with the time at which it ends, by this node's clock.
+/// A part of a count: its expiry time on this node's clock, and its amount.
 pub(super) type ExpiringAmount = (u64, u32);
 
-/// The most parts that a count is told in.
+/// Maximum number of parts in one transmitted count.
 pub(crate) const MAX_PARTS: usize = 16;
 
-/// From milliseconds to times, in order.
+/// Converts lifetimes to expiry times, sorted by expiry.
 pub(super) fn to_absolute(parts: &[TtlAmount], now_ms: u64) -> Vec<ExpiringAmount> {
     let unexpired = parts.iter().filter(|(ttl, amount)| *ttl > 0 && *amount > 0);
     let expiring = unexpired.map(|(ttl, amount)| (now_ms + u64::from(*ttl), *amount));
     coalesce(expiring.collect())
 }
 
-/// From times to the milliseconds that are left.
+/// Converts expiry times to remaining lifetimes, dropping expired parts.
 pub(super) fn to_relative(parts: &[ExpiringAmount], now_ms: u64) -> Vec<TtlAmount> {
     let unexpired = parts.iter().filter(|(until_ms, _)| *until_ms > now_ms);
     let ttl = |until_ms| u32::try_from(until_ms - now_ms).unwrap_or(u32::MAX);
@@ -25,13 +25,13 @@ pub(super) fn to_relative(parts: &[ExpiringAmount], now_ms: u64) -> Vec<TtlAmoun
         .collect()
 }
 
-/// When the last part ends.
+/// Returns the expiry time of the longest-lived part.
 pub(super) fn last_expiry_ms(parts: &[ExpiringAmount]) -> Option<u64> {
     parts.iter().map(|part| part.0).max()
 }
 
-/// As many parts as can be told, in order. Neighbours are taken together, and end with the last of
-/// them: a limit may hold a little longer, never shorter.
+/// Sorts parts and merges neighbors until at most `MAX_PARTS` remain. A merged part takes the
+/// latest expiry, so a limit may apply slightly longer but never shorter.
 pub(super) fn coalesce(mut parts: Vec<ExpiringAmount>) -> Vec<ExpiringAmount> {
     parts.sort_unstable();
     parts.dedup_by(|later, earlier| {

@@ -1,4 +1,4 @@
-//! Values by key, each with an end; bounded, and those that end first go first.
+//! A bounded map with an expiry time per entry. When full, it evicts the entry that expires first.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 pub(super) struct ExpiringMap<V> {
     max_len: usize,
     rows: HashMap<Bytes, (u64, V)>,
-    /// The same keys by their ends.
+    /// The keys of `rows`, ordered by expiry.
     by_expiry: BTreeSet<(u64, Bytes)>,
 }
 
@@ -37,12 +37,12 @@ impl<V> ExpiringMap<V> {
         self.rows.iter_mut().map(|(key, row)| (key, &mut row.1))
     }
 
-    /// When a key's value ends.
+    /// Returns the expiry time of a key.
     pub(super) fn expires_at_ms(&self, key: &Bytes) -> Option<u64> {
         Some(self.rows.get(key)?.0)
     }
 
-    /// The value of a key, which is made if there is none, and ends then.
+    /// Returns the value for `key`, inserting it if absent, and sets its expiry time.
     pub(super) fn entry(
         &mut self,
         key: Bytes,
@@ -67,7 +67,7 @@ impl<V> ExpiringMap<V> {
         }
     }
 
-    /// Drops what has ended.
+    /// Removes expired entries.
     pub(super) fn expire(&mut self, now_ms: u64) {
         while self
             .by_expiry

@@ -15,7 +15,7 @@ fn key(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// Some key that a node of two owns.
+/// Finds a key that the node `owner_name` owns.
 fn key_owned_by(owner_name: &str, counters: &Counters) -> Bytes {
     let mut keys = (0..1000).map(|number| key(&format!("key{number}")));
     let is_owned = |key: &Bytes| *owner(&counters.owners, stable_hash(key)).1 == *owner_name;
@@ -150,7 +150,7 @@ fn withdrawn_count_is_reported_on_new_link() {
         counters.next_frame("b", 400),
         Some(ControlFrame::CounterReport { .. })
     ));
-    // Once it would have ended anyway, it need not be told.
+    // After its original expiry, the withdrawal need not be reported.
     counters.exchange(10_000);
     counters.link_up(&"b".into());
     counters.exchange(10_100);

@@ -26,7 +26,7 @@ fn backoff_doubles_up_to_two_seconds() {
         delays.push(next_ms - now_ms);
         now_ms = next_ms;
     }
-    // Half of what it can be, for the random number is 0.
+    // Half of each maximum, because the random number is 0.
     assert_eq!(delays, [50, 100, 200, 400, 800, 1000, 1000]);
 }
 

@@ -1,17 +1,17 @@
-//! What one outbound link has been told, and is told next, of this node's rooms.
+//! Replicates this node's interest over one outbound link.
 
 use std::sync::Arc;
 
 use super::local::LocalInterest;
 use crate::proto::{ControlFrame, RoomKey};
 
-/// A snapshot, then changes; pulled, so a slow link is told more at once.
+/// Produces a snapshot followed by deltas. Frames are pulled, so a slow link gets larger batches.
 #[derive(Debug)]
 pub(crate) struct InterestFeed(FeedState);
 
 #[derive(Debug)]
 enum FeedState {
-    /// A snapshot is to be sent.
+    /// A snapshot must be sent.
     SnapshotDue,
     /// A snapshot is being sent.
     Snapshot {
@@ -19,27 +19,27 @@ enum FeedState {
         sent: usize,
         seq: u64,
     },
-    /// Everything up to this change has been sent.
+    /// All changes up to this sequence number have been sent.
     SentUpTo(u64),
 }
 
 impl InterestFeed {
-    /// Of a link that has been told nothing.
+    /// Creates the feed of a new link, which starts with a snapshot.
     pub(crate) fn new() -> Self {
         Self(FeedState::SnapshotDue)
     }
 
-    /// Starts again with a snapshot.
+    /// Restarts the feed with a new snapshot.
     pub(crate) fn restart(&mut self) {
         self.0 = FeedState::SnapshotDue;
     }
 
-    /// Whether there is something to send.
+    /// Returns whether there is a frame to send.
     pub(crate) fn has_pending(&self, local: &LocalInterest) -> bool {
         !matches!(self.0, FeedState::SentUpTo(seq) if seq == local.summary().seq)
     }
 
-    /// Up to which change the link does not need the log.
+    /// Returns the sequence number up to which this link no longer needs the change log.
     pub(crate) fn sent_seq(&self, local: &LocalInterest) -> u64 {
         match self.0 {
             FeedState::SnapshotDue => local.summary().seq,
@@ -47,7 +47,7 @@ impl InterestFeed {
         }
     }
 
-    /// The next frame.
+    /// Returns the next frame to send, if any.
     pub(crate) fn next_frame(&mut self, local: &mut LocalInterest) -> Option<ControlFrame> {
         if let FeedState::SentUpTo(from) = self.0 {
             if from == local.summary().seq {

@@ -1,4 +1,4 @@
-//! The rooms that this node wants, and how they changed.
+//! This node's interest: its set of rooms and the log of changes to it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -9,26 +9,25 @@ use crate::proto::room::RoomMap;
 use crate::proto::rules::{Rule, Rules};
 use crate::proto::wire::{MAX_CHANGES_PER_FRAME, MAX_ROOMS_PER_FRAME};
 
-/// How much there may be of what at once.
+/// Size limits of interest frames and of the change log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InterestLimits {
-    /// Rooms in one frame of a snapshot.
+    /// Maximum rooms in one snapshot frame.
     pub(crate) rooms_per_frame: usize,
-    /// Changes in one delta.
+    /// Maximum changes in one delta frame.
     pub(crate) changes_per_frame: usize,
-    /// Changes that are kept for links that have not been told of them. A link that lags further
-    /// behind gets a new snapshot.
+    /// Maximum changes retained for lagging links. A link that lags further gets a new snapshot.
     pub(crate) max_log_len: usize,
 }
 
 impl InterestLimits {
-    /// Frames of some 32 KiB, and 4 MiB of changes.
+    /// Frames of about 32 KiB, and a change log of 4 MiB.
     pub(crate) const DEFAULT: Self = Self {
         rooms_per_frame: MAX_ROOMS_PER_FRAME,
         changes_per_frame: MAX_CHANGES_PER_FRAME,
         max_log_len: 1 << 18,
     };
-    /// So small that a few rooms reach every limit.
+    /// Limits so small that tests reach all of them with a few rooms.
     #[cfg(test)]
     pub(crate) const SMALL: Self = Self {
         rooms_per_frame: 3,
@@ -37,32 +36,32 @@ impl InterestLimits {
     };
 }
 
-/// This node's rooms.
+/// The rooms that this node announces to its peers.
 #[derive(Debug)]
 pub(crate) struct LocalInterest {
     linger_ms: u64,
     limits: InterestLimits,
     rooms: RoomMap<AnnouncedRoom>,
     summary: InterestSummary,
-    /// The latest changes; the last has the mark's number.
+    /// The latest changes. The last one has the sequence number of `summary`.
     log: VecDeque<InterestChange>,
-    /// Rooms that nobody is in, and when to look at them again. Each is here at most once.
+    /// Rooms without members, with the time to check them again. Each room appears at most once.
     idle: VecDeque<(u64, RoomKey)>,
-    /// All rooms as of a change, as long as some link still sends it.
+    /// The latest snapshot with its sequence number, alive while some link is still sending it.
     snapshot: (u64, Weak<[RoomKey]>),
     rules: Rules,
 }
 
-/// A room that is announced.
+/// State of one announced room key.
 #[derive(Debug)]
 struct AnnouncedRoom {
-    /// Rooms of this key that have members; 0 while it lingers.
+    /// Number of rooms with this key that have members; 0 while the key lingers.
     ref_count: u32,
-    /// The number of the change that announced it.
+    /// Sequence number of the change that announced the room.
     seq: u64,
-    /// Until when it stays announced though nobody is in it.
+    /// Time until which the room stays announced without members.
     idle_until_ms: u64,
-    /// Whether it is in the queue of idle rooms.
+    /// Whether the room is in the `idle` queue.
     is_queued: bool,
 }
 
@@ -80,28 +79,27 @@ impl LocalInterest {
         }
     }
 
-    /// The number of the last change and the digest after it.
+    /// Returns the current sequence number and digest.
     pub(crate) fn summary(&self) -> InterestSummary {
         self.summary
     }
 
-    /// How much there may be at once.
     pub(crate) fn limits(&self) -> InterestLimits {
         self.limits
     }
 
-    /// All rooms.
     #[cfg(test)]
     pub(crate) fn rooms(&self) -> std::collections::BTreeSet<RoomKey> {
         self.rooms.keys().copied().collect()
     }
 
-    /// How many rooms are announced.
+    /// Returns the number of announced rooms.
     pub(crate) fn len(&self) -> usize {
         self.rooms.len()
     }
 
-    /// A room has members; returns the number of the change that announced it.
+    /// Records that a room has members. Returns the sequence number of the change that announced
+    /// it.
     pub(crate) fn join(&mut self, room: RoomKey) -> u64 {
         if let Some(entry) = self.rooms.get_mut(&room) {
             entry.ref_count += 1;
@@ -119,7 +117,8 @@ impl LocalInterest {
         seq
     }
 
-    /// A room has no members any more. It stays announced for the linger, for it may come back.
+    /// Records that a room has no members left. It stays announced for the linger time, in case a
+    /// member returns.
     pub(crate) fn leave(&mut self, room: RoomKey, now_ms: u64) {
         let Some(entry) = self.rooms.get_mut(&room) else {
             return;
@@ -135,10 +134,10 @@ impl LocalInterest {
         }
     }
 
-    /// Announces as gone what has lingered long enough; true if anything has.
+    /// Announces the leave of rooms whose linger time is over. Returns whether there were any.
     ///
-    /// A room that came back and left again meanwhile is queued once more, behind the others: it
-    /// may stay for up to twice the linger.
+    /// A room that was rejoined and left again meanwhile is queued once more, behind the others, so
+    /// it may stay for up to twice the linger time.
     pub(crate) fn expire(&mut self, now_ms: u64) -> bool {
         let before = self.summary.seq;
         while let Some((due_ms, room)) = self.idle.front().copied()
@@ -160,19 +159,20 @@ impl LocalInterest {
         self.summary.seq != before
     }
 
-    /// When next a room may have lingered long enough.
+    /// Returns the time at which the next lingering room may expire.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
         Some(self.idle.front()?.0)
     }
 
-    /// Up to so many changes after a number; none if they are not kept any more.
+    /// Returns up to `limit` changes after `seq`, or `None` if the log no longer reaches back that
+    /// far.
     pub(crate) fn changes_after(&self, seq: u64, limit: usize) -> Option<Vec<InterestChange>> {
         let log_start_seq = self.summary.seq - self.log.len() as u64;
         let skip = usize::try_from(seq.checked_sub(log_start_seq)?).ok()?;
         Some(self.log.iter().skip(skip).take(limit).copied().collect())
     }
 
-    /// All rooms as of the last change. Links that come up together share one copy.
+    /// Returns all rooms as of the last change. Links that come up together share one copy.
     pub(crate) fn snapshot(&mut self) -> Arc<[RoomKey]> {
         match self.snapshot.1.upgrade() {
             Some(rooms) if self.snapshot.0 == self.summary.seq => rooms,
@@ -184,12 +184,12 @@ impl LocalInterest {
         }
     }
 
-    /// Drops the changes up to a number: every link has been told.
+    /// Drops the changes up to `sent_seq`, which every link has sent.
     pub(crate) fn trim(&mut self, sent_seq: u64) {
         let retained =
             usize::try_from(self.summary.seq.saturating_sub(sent_seq)).unwrap_or(usize::MAX);
         self.log.drain(..self.log.len().saturating_sub(retained));
-        // What one storm needed is not held for ever.
+        // Release the memory after a burst.
         if self.log.len() < self.log.capacity() / 8 {
             self.log.shrink_to(self.log.len() * 2);
         }

@@ -1,62 +1,65 @@
-//! Which rooms a peer wants, as far as its inbound link says: exactly, or not at all.
+//! This node's view of a peer's interest, as received on the peer's inbound link. The view is
+//! either exact or not used at all.
 
 use super::{InterestChange, InterestSummary};
 use crate::proto::RoomKey;
 use crate::proto::room::RoomSet;
 use crate::proto::rules::{Rule, Rules};
 
-/// How long a stream may lag behind gossip without progress, and a snapshot may be awaited.
+/// Time for which the stream may lag behind gossip without progress, or a snapshot may be
+/// outstanding.
 const STALL_TIMEOUT_MS: u64 = 3000;
-/// How long at least between two requests for a snapshot.
+/// Minimum time between two snapshot requests.
 const MIN_RESYNC_INTERVAL_MS: u64 = 1000;
-/// The digests of so many changes are kept: what gossip says is older than what the link said.
+/// Number of past digests retained, because gossip lags behind the link.
 const DIGEST_HISTORY_LEN: usize = 4096;
 
-/// A peer's rooms. Belongs to one inbound link, and goes with it.
+/// A peer's set of rooms. Lives as long as one inbound link.
 #[derive(Debug, Default)]
 pub(crate) struct PeerInterest {
     rooms: RoomSet,
     summary: InterestSummary,
-    /// Whether `rooms` is what the peer wanted at `mark`. If not, it is sent everything.
+    /// Whether `rooms` is exactly the peer's set as of `summary`. If not, the peer is sent
+    /// everything.
     is_synced: bool,
     partial: Option<PartialSnapshot>,
     history: DigestHistory,
-    /// What the peer gossiped last.
+    /// The summary that the peer gossiped last.
     gossiped: Option<InterestSummary>,
-    /// A change that gossip knows and the link has not told, and since when.
+    /// A sequence number that gossip has reported but the link has not delivered, and since when.
     awaited: Option<(u64, u64)>,
-    /// When last the link told something new.
+    /// Time at which the link last delivered something new.
     progress_at_ms: u64,
-    /// Whether the peer must be asked for a snapshot.
+    /// Whether a snapshot must be requested from the peer.
     needs_resync: bool,
     resync_sent_at_ms: Option<u64>,
     rules: Rules,
 }
 
-/// A snapshot of which not all parts are here.
+/// A snapshot whose last part has not arrived yet.
 #[derive(Clone, Debug)]
 struct PartialSnapshot {
     seq: u64,
     total: u32,
     rooms: RoomSet,
-    /// The sum so far, so that the last part is no more work than the others.
+    /// Running digest, so that the last part costs no more than the others.
     digest: u64,
 }
 
-/// Room is made at once for so many rooms at most, whatever a peer claims to send.
+/// Maximum capacity reserved up front, whatever total a peer claims.
 const MAX_PREALLOCATED_ROOMS: usize = 1 << 20;
 
-/// Digests after the latest changes.
+/// Ring buffer of the digests after the latest changes.
 #[derive(Debug, Default)]
 struct DigestHistory {
-    /// By the change's number, modulo the length.
+    /// Indexed by sequence number modulo the length.
     digests: Vec<u64>,
-    /// The first change that was recorded.
+    /// Sequence number of the first recorded digest.
     first: u64,
 }
 
 impl PeerInterest {
-    /// Of a link that has told nothing yet.
+    /// Creates the unsynced view of a new link.
     pub(crate) fn new(now_ms: u64, rules: Rules) -> Self {
         Self {
             progress_at_ms: now_ms,
@@ -65,33 +68,32 @@ impl PeerInterest {
         }
     }
 
-    /// Whether the rooms are exact; if not, the peer is sent everything.
+    /// Returns whether the view is exact. If not, the peer is sent everything.
     pub(crate) fn is_synced(&self) -> bool {
         self.is_synced
     }
 
-    /// Whether the peer wants any of these rooms, if the view is in step.
+    /// Returns whether the peer has any of `rooms`. Meaningful only while the view is synced.
     pub(crate) fn has_any_room(&self, rooms: &[RoomKey]) -> bool {
         rooms.iter().any(|room| self.rooms.contains(room))
     }
 
-    /// All rooms.
     #[cfg(test)]
     pub(crate) fn rooms(&self) -> std::collections::BTreeSet<RoomKey> {
         self.rooms.iter().copied().collect()
     }
 
-    /// How many rooms are known.
+    /// Returns the number of known rooms.
     pub(crate) fn len(&self) -> usize {
         self.rooms.len()
     }
 
-    /// The last change that has been applied.
+    /// Returns the sequence number of the last applied change.
     pub(crate) fn applied_seq(&self) -> u64 {
         self.summary.seq
     }
 
-    /// What can be acknowledged.
+    /// Returns the sequence number to acknowledge, or `None` while the view is unsynced.
     pub(crate) fn ackable_seq(&self) -> Option<u64> {
         let gossiped_seq = match self.gossiped {
             Some(gossiped) if !self.rules.is_enabled(Rule::AckAfterApply) => gossiped.seq,
@@ -100,8 +102,8 @@ impl PeerInterest {
         self.is_synced.then_some(self.summary.seq.max(gossiped_seq))
     }
 
-    /// A part of a snapshot. It takes effect with the last; until then an older view that is in
-    /// step stays so, for nothing newer is acknowledged.
+    /// Handles one part of a snapshot, which takes effect with its last part. Until then an older
+    /// synced view stays in use, which is safe because nothing newer is acknowledged.
     pub(crate) fn on_snapshot(
         &mut self,
         seq: u64,
@@ -116,7 +118,7 @@ impl PeerInterest {
             self.partial = Some(PartialSnapshot::new(seq, total));
         }
         let Some(mut partial) = self.partial.take() else {
-            // The rest of one that was given up.
+            // The remainder of an abandoned snapshot.
             return;
         };
         partial.add(rooms);
@@ -147,14 +149,14 @@ impl PeerInterest {
         self.needs_resync = false;
     }
 
-    /// Changes after a number.
+    /// Applies the changes that follow the sequence number `from`.
     pub(crate) fn on_delta(&mut self, from: u64, changes: &[InterestChange], now_ms: u64) {
         if self.partial.is_some() {
             // The last part of a snapshot is missing.
             return self.invalidate();
         }
         if !self.is_synced {
-            // A snapshot will follow; what this says is in it.
+            // A snapshot will follow and include these changes.
             return;
         }
         if from != self.summary.seq {
@@ -178,13 +180,14 @@ impl PeerInterest {
         self.check_against_gossip(now_ms);
     }
 
-    /// The peer gossiped its rooms.
+    /// Records the summary that the peer gossiped.
     pub(crate) fn gossiped(&mut self, summary: InterestSummary, now_ms: u64) {
         self.gossiped = Some(summary);
         self.check_against_gossip(now_ms);
     }
 
-    /// Compares the stream with gossip.
+    /// Invalidates the view if its digest differs from the gossiped one, and notes changes that
+    /// only gossip has seen.
     fn check_against_gossip(&mut self, now_ms: u64) {
         let Some(gossiped) = self.gossiped.filter(|_| self.is_synced) else {
             return;
@@ -204,7 +207,7 @@ impl PeerInterest {
         }
     }
 
-    /// Looks whether the stream is stuck.
+    /// Invalidates the view if the stream has stalled.
     pub(crate) fn tick(&mut self, now_ms: u64) {
         if !self.rules.is_enabled(Rule::DetectStall)
             || now_ms < self.progress_at_ms + STALL_TIMEOUT_MS
@@ -217,13 +220,12 @@ impl PeerInterest {
                 self.invalidate();
             }
         } else {
-            // A snapshot that is awaited, or of which no further part comes.
+            // A snapshot is overdue, or has stopped arriving.
             self.invalidate();
         }
     }
 
-    /// The view is not to be trusted any more: the peer is sent everything, and must send a
-    /// snapshot.
+    /// Marks the view as unsynced: the peer is sent everything and must send a new snapshot.
     pub(crate) fn invalidate(&mut self) {
         self.is_synced = false;
         self.partial = None;
@@ -232,7 +234,7 @@ impl PeerInterest {
         self.needs_resync = true;
     }
 
-    /// Whether the peer is to be asked for a snapshot now.
+    /// Returns whether a snapshot should be requested now.
     pub(crate) fn is_resync_due(&self, now_ms: u64) -> bool {
         let is_due = |resync_sent_at_ms| now_ms >= resync_sent_at_ms + MIN_RESYNC_INTERVAL_MS;
         self.needs_resync
@@ -240,7 +242,7 @@ impl PeerInterest {
             && self.resync_sent_at_ms.is_none_or(is_due)
     }
 
-    /// The peer has been asked; if nothing comes of it, it will be asked again.
+    /// Records that a snapshot was requested. The request is repeated if none arrives.
     pub(crate) fn on_resync_sent(&mut self, now_ms: u64) {
         self.needs_resync = false;
         self.resync_sent_at_ms = Some(now_ms);

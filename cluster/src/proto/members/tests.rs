@@ -10,7 +10,7 @@ fn member(name: &str, generation: u64, port: u16, alive: bool) -> GossipMember {
     }
 }
 
-/// Gossip says this; what changes, as short words.
+/// Applies a gossip view and returns the resulting events in short form.
 fn apply_gossip(members: &mut Members, known: Vec<GossipMember>) -> Vec<String> {
     members.set_gossip_view(known);
     reconcile_events(members)
@@ -107,7 +107,7 @@ fn peer_count_is_limited_by_slots() {
     let all: Vec<GossipMember> = (0..70).map(named).collect();
     assert_eq!(apply_gossip(&mut members, all.clone()).len(), MAX_PEERS);
     assert!(apply_gossip(&mut members, all.clone()).is_empty());
-    // One goes, one of those without takes its place.
+    // One peer leaves, and a node without a slot takes its place.
     let events = apply_gossip(&mut members, all[1..].to_vec());
     assert_eq!(events.len(), 2, "{events:?}");
 }

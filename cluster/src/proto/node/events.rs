@@ -1,13 +1,13 @@
-//! Gossip, time, and the end.
+//! Node inputs from gossip, timer ticks and shutdown.
 
 use super::{MAX_TICK_INTERVAL_MS, Node, PROCESS_PAUSE_THRESHOLD_MS};
 use crate::proto::{Action, GossipMember, Lifecycle, LinkId, Rejection};
 
-/// How often at most the own mark is given out: gossip travels no faster.
+/// Minimum interval between publications of the interest summary. Gossip spreads no faster.
 const MIN_PUBLISH_INTERVAL_MS: u64 = 200;
 
 impl Node {
-    /// Everything that gossip knows of the others, and a random number.
+    /// Applies gossip's complete view of the other nodes.
     pub(crate) fn on_gossip(&mut self, known: Vec<GossipMember>, now_ms: u64, random: u64) {
         self.random = random;
         let own = &self.settings;
@@ -32,7 +32,7 @@ impl Node {
         self.reconcile(now_ms);
     }
 
-    /// Time has passed. Returns when to call it next, at the latest.
+    /// Advances the timers. Returns the latest time at which to call it again.
     pub(crate) fn tick(&mut self, now_ms: u64, random: u64) -> u64 {
         self.random = random;
         let before_ms = self.ticked_at_ms.replace(now_ms);
@@ -64,21 +64,22 @@ impl Node {
             .clamp(now_ms + 1, now_ms + MAX_TICK_INTERVAL_MS)
     }
 
-    /// Whether nothing waits for time to pass but the dialing and lingering that [`Node::tick`] has
-    /// told of: then it need not be called every 100 ms, but every half second.
+    /// Returns whether the only pending timers are the dial backoffs and lingering rooms that
+    /// [`Node::tick`] accounted for. Ticks every 500 ms are then enough, instead of every 100 ms.
     pub(crate) fn is_idle(&self) -> bool {
         self.lifecycle != Lifecycle::Joining
             && self.published_summary == Some(self.interest.summary())
             && self.counters.is_empty()
     }
 
-    /// The settings make this node a founder: it may become ready when no seed answers.
+    /// Makes this node a founder: it may become ready when no seed responds.
     pub(crate) fn allow_alone(&mut self, now_ms: u64) {
         self.settings.may_be_alone = true;
         self.reconcile(now_ms);
     }
 
-    /// This node is about to leave: it takes no new clients, and never will again.
+    /// Enters the `Draining` state, in which the node accepts no new clients. This cannot be
+    /// undone.
     pub(crate) fn drain(&mut self, now_ms: u64) {
         if self.lifecycle != Lifecycle::Draining {
             self.lifecycle = Lifecycle::Draining;
@@ -87,7 +88,7 @@ impl Node {
         }
     }
 
-    /// Gives out the mark if it has changed.
+    /// Publishes the interest summary if it has changed.
     fn publish_interest(&mut self, now_ms: u64) {
         let summary = self.interest.summary();
         if self.published_summary != Some(summary)
@@ -99,7 +100,7 @@ impl Node {
         }
     }
 
-    /// Closes links to nodes that are not alive and that gossip does not try to reach.
+    /// Closes links to nodes that are neither alive nor requested by gossip.
     fn drop_idle_links(&mut self, now_ms: u64) {
         let idle = self
             .outbound

@@ -1,11 +1,11 @@
-//! What comes in on links, and what goes out.
+//! Receiving and sending control frames.
 
 use super::links::{InboundState, OutboundState};
 use super::{Node, ProtocolError};
 use crate::proto::{Action, ControlFrame, LinkId};
 
 impl Node {
-    /// A frame came in on a link that was let in.
+    /// Handles a control frame from an accepted inbound link.
     pub(crate) fn on_frame(
         &mut self,
         link: LinkId,
@@ -25,7 +25,7 @@ impl Node {
             ControlFrame::Delta { from, changes } => view.on_delta(from, &changes, now_ms),
             ControlFrame::Ack { generation, seq } => {
                 let last = self.interest.summary().seq;
-                // One that was meant for an earlier start of this node says nothing of this one.
+                // Ignore acknowledgements meant for an earlier generation of this node.
                 if generation == self.settings.generation {
                     if seq > last {
                         return Err(ProtocolError::InvalidAck { seq, last });
@@ -56,8 +56,8 @@ impl Node {
         Ok(())
     }
 
-    /// The next frame for an outbound link, to be asked for when the link can write. After `None`
-    /// a wake says when there is something again.
+    /// Returns the next frame for an outbound link; to be called when the link is writable. After
+    /// `None`, `Action::WakeWriter` signals the next frame.
     pub(crate) fn next_frame(&mut self, link: LinkId, now_ms: u64) -> Option<ControlFrame> {
         let at = self.outbound.iter().position(|it| it.link == link)?;
         let outbound = &mut self.outbound[at];
@@ -86,7 +86,8 @@ impl Node {
         frame
     }
 
-    /// Wakes links for a change of this node's rooms: done for each join, so there is no settling.
+    /// Wakes all writers after a change to this node's rooms. This runs on every join, so it skips
+    /// `reconcile`.
     pub(super) fn wake_for_interest(&mut self) {
         for outbound in self.outbound.iter_mut().filter(|it| !it.is_awake) {
             outbound.is_awake = true;
@@ -94,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Wakes links that there is something for.
+    /// Wakes the writers that have frames pending.
     pub(super) fn wake_writers(&mut self, now_ms: u64) {
         for outbound in self.outbound.iter_mut().filter(|it| !it.is_awake) {
             let reply = find_inbound(&mut self.inbound, outbound).is_some_and(|inbound| {
@@ -112,7 +113,7 @@ impl Node {
     }
 }
 
-/// This node's link to the node that said a hello.
+/// Finds the outbound link to the node that sent `hello`.
 fn find_outbound<'a>(
     outbound: &'a mut [OutboundState],
     hello: &crate::proto::Hello,
@@ -121,7 +122,7 @@ fn find_outbound<'a>(
     links.find(|it| it.hello.name == hello.name && it.hello.generation == hello.generation)
 }
 
-/// The link from the node that an outbound link goes to.
+/// Finds the inbound link from the node that `outbound` leads to.
 fn find_inbound<'a>(
     inbound: &'a mut [InboundState],
     outbound: &OutboundState,

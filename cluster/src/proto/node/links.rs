@@ -1,4 +1,4 @@
-//! How links come and go, and who is let in.
+//! Link lifecycle: dial results, hello validation, and link loss.
 
 use std::net::SocketAddr;
 
@@ -8,72 +8,73 @@ use crate::proto::interest::view::PeerInterest;
 use crate::proto::rules::Rule;
 use crate::proto::{Action, Hello, LinkId, PROTOCOL_VERSION, Rejection};
 
-/// How long a refusal counts. Who refused is dialled again sooner.
+/// Time for which a rejection is remembered. The rejecting node is dialed again sooner than this.
 const CONFLICT_TTL_MS: u64 = 10_000;
 
-/// A link that this node speaks on.
+/// State of a link that this node sends on.
 #[derive(Debug)]
 pub(super) struct OutboundState {
     pub(super) link: LinkId,
-    /// The address that was dialled, which is not always the one that the peer gives.
+    /// The dialed address, which may differ from the peer's advertised one.
     pub(super) dialed_address: SocketAddr,
     pub(super) hello: Hello,
-    /// What it has been told of this node's rooms.
+    /// Progress of sending this node's rooms.
     pub(super) feed: InterestFeed,
-    /// Up to where the peer has acknowledged this node's rooms.
+    /// Sequence number up to which the peer has acknowledged this node's rooms.
     pub(super) acked: Option<u64>,
-    /// Up to where the peer was told that its rooms are applied, and from which of its links: it
-    /// counts the acknowledgements of each link anew.
+    /// The last acknowledgement sent: the inbound link that it refers to, and the sequence number.
+    /// The peer tracks acknowledgements per link.
     pub(super) ack_sent: Option<(LinkId, u64)>,
-    /// Whether the edge is asking for frames, and need not be woken.
+    /// Whether the writer is polling for frames and needs no wakeup.
     pub(super) is_awake: bool,
-    /// Whether a count comes next: rooms and counts take turns.
+    /// Whether counter frames go first next time. Interest and counter frames alternate.
     pub(super) counts_next: bool,
     /// The peer's slot, once it has one.
     pub(super) slot: Option<u8>,
 }
 
-/// A link that a peer speaks on.
+/// State of a link that a peer sends on.
 #[derive(Debug)]
 pub(super) struct InboundState {
     pub(super) link: LinkId,
     pub(super) hello: Hello,
-    /// What it says of the peer's rooms.
+    /// The peer's rooms, as received on this link.
     pub(super) view: PeerInterest,
     /// The peer's slot, once it has one.
     pub(super) slot: Option<u8>,
     /// Whether the peer has lost a slot while this link was up.
     pub(super) was_peer: bool,
-    /// The slot as a bit if the view is in step, else 0.
+    /// The slot's bit if the view is synced, otherwise 0.
     pub(super) route_bit: u64,
-    /// Whether it is lost, and kept against the rules.
+    /// Whether the link is lost but retained, which happens only when a simulation disables a rule.
     pub(super) is_lost: bool,
 }
 
 impl InboundState {
-    /// What can be acknowledged of it.
+    /// Returns the acknowledgement to send for this link, if any.
     pub(super) fn ack(&self) -> Option<(LinkId, u64)> {
         Some((self.link, self.view.ackable_seq()?))
     }
 }
 
-/// A node turned this one away, and a configuration must change.
+/// A rejection of this node that requires a configuration change.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conflict {
     pub(super) address: SocketAddr,
     pub(super) refused: Rejection,
-    /// Until when it counts, if it is not said again.
+    /// Expiry time, unless the rejection is repeated.
     pub(super) until_ms: u64,
 }
 
 impl Node {
-    /// Gossip wants to reach an address that there is no link to.
+    /// Requests a link to an address that gossip wants to reach.
     pub(crate) fn request_dial(&mut self, address: SocketAddr, now_ms: u64) {
         self.dialer.request_dial(address, now_ms);
         self.reconcile(now_ms);
     }
 
-    /// Nobody answered at an address. True for the first time in a row, which is worth a word.
+    /// Handles a dial that got no response. Returns `true` for the first of consecutive failures,
+    /// which is worth logging.
     pub(crate) fn on_dial_failed(&mut self, address: SocketAddr, now_ms: u64, random: u64) -> bool {
         self.random = random;
         let is_first = self.record_dial_failure(address, now_ms);
@@ -81,7 +82,8 @@ impl Node {
         is_first
     }
 
-    /// The node at an address does not link with this one. True for the first time in a row.
+    /// Handles a dial that the other node rejected. Returns `true` for the first of consecutive
+    /// failures.
     pub(crate) fn on_dial_rejected(
         &mut self,
         address: SocketAddr,
@@ -95,7 +97,7 @@ impl Node {
         is_first
     }
 
-    /// A dialled node has said who it is, and takes what this one sends.
+    /// Handles a successful dial: the other node accepted the link and sent `hello`.
     pub(crate) fn on_outbound_up(
         &mut self,
         link: LinkId,
@@ -112,10 +114,10 @@ impl Node {
         } else {
             self.detect_restart(&hello, now_ms);
             self.dialer.on_link_up(address, &hello.name, now_ms);
-            // Whatever that node had against this one is over.
+            // Any earlier conflict with that node is resolved.
             self.conflicts.retain(|it| it.address != address);
             if self.is_linked(&hello.name) {
-                // By another of its addresses.
+                // Already linked through another address.
                 self.actions.push(Action::CloseLink(link));
                 self.record_link_loss(address, now_ms);
             } else {
@@ -137,14 +139,15 @@ impl Node {
         self.reconcile(now_ms);
     }
 
-    /// An outbound link is lost.
+    /// Handles the loss of an outbound link.
     pub(crate) fn on_outbound_down(&mut self, link: LinkId, now_ms: u64, random: u64) {
         self.random = random;
         self.drop_outbound(now_ms, |outbound| outbound.link == link);
         self.reconcile(now_ms);
     }
 
-    /// A node that dialled this one said who it is. If it is let in, its frames may follow.
+    /// Validates the hello of a node that dialed this one. If it is accepted, frames may follow on
+    /// `link`.
     pub(crate) fn on_inbound_hello(
         &mut self,
         link: LinkId,
@@ -174,7 +177,7 @@ impl Node {
         Ok(())
     }
 
-    /// An inbound link is lost.
+    /// Handles the loss of an inbound link.
     pub(crate) fn on_inbound_down(&mut self, link: LinkId, now_ms: u64) {
         if self.rules.is_enabled(Rule::InvalidateOnLinkLoss) {
             self.inbound.retain(|inbound| inbound.link != link);
@@ -184,7 +187,7 @@ impl Node {
         self.reconcile(now_ms);
     }
 
-    /// Whether a node may be linked with, in either direction.
+    /// Checks whether a link with this node is allowed, in either direction.
     fn validate_hello(&self, hello: &Hello) -> Result<(), Rejection> {
         let own = &self.settings;
         if hello.cluster != own.cluster {
@@ -224,8 +227,8 @@ impl Node {
         Ok(())
     }
 
-    /// Acts on what a hello says before gossip does: a node that has started again is not what it
-    /// was.
+    /// Drops the earlier generations of a node whose hello shows that it restarted, without waiting
+    /// for gossip.
     fn detect_restart(&mut self, hello: &Hello, now_ms: u64) {
         let is_older = |generation| generation < hello.generation;
         if self
@@ -253,7 +256,7 @@ impl Node {
         }
     }
 
-    /// Forgets an outbound link, whoever closed it.
+    /// Removes the first matching outbound link, whichever side closed it.
     fn drop_outbound(&mut self, now_ms: u64, is_match: impl Fn(&OutboundState) -> bool) {
         let Some(at) = self.outbound.iter().position(is_match) else {
             return;
@@ -280,7 +283,7 @@ impl Node {
         is_first
     }
 
-    /// Notes that another node turned this one away, and says so if that is new.
+    /// Records that another node rejected this one, and reports the conflict if it is new.
     pub(super) fn record_conflict(&mut self, address: SocketAddr, refused: Rejection, now_ms: u64) {
         let is_match = |it: &Conflict| it.address == address && it.refused == refused;
         let is_reported = self.conflicts.iter().any(is_match);

@@ -1,4 +1,4 @@
-//! What follows from what has happened: done at the end of every call.
+//! Reconciles derived state with the current peers and links. Runs at the end of every input.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::proto::{Action, Lifecycle, LinkId, Rejection};
 const COLD_START_TIMEOUT_MS: u64 = 8000;
 
 impl Node {
-    /// Brings everything in line with who is there and linked.
+    /// Recomputes routing, the ack watermark, readiness, counter owners, dials and wakeups.
     pub(super) fn reconcile(&mut self, now_ms: u64) {
         self.bind_links_to_slots(now_ms);
         self.update_route_masks();
@@ -23,7 +23,7 @@ impl Node {
         self.wake_writers(now_ms);
     }
 
-    /// Decides who is a peer, after gossip or a link said something new of it.
+    /// Updates the peers after gossip or a hello changed the membership.
     pub(super) fn reconcile_members(&mut self, now_ms: u64) {
         for event in self.members.reconcile(&self.settings.name, now_ms) {
             match event {
@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Finds for each link the peer that it belongs to.
+    /// Associates each link with the slot of its peer.
     fn bind_links_to_slots(&mut self, now_ms: u64) {
         for outbound in &mut self.outbound {
             let hello = &outbound.hello;
@@ -103,7 +103,7 @@ impl Node {
         }
     }
 
-    /// Whom everything goes to.
+    /// Recomputes the masks of all peers and of the peers that are sent everything.
     fn update_route_masks(&mut self) {
         let bits = self.members.peers().map(|(slot, _)| 1_u64 << slot);
         self.peer_mask = bits.fold(0, |all, bit| all | bit);
@@ -118,11 +118,11 @@ impl Node {
         self.unsynced_mask = self.peer_mask & !known;
     }
 
-    /// How far joins are known to every peer that matters.
+    /// Advances the ack watermark to the lowest acknowledgement among the relevant peers.
     fn update_ack_watermark(&mut self) {
         let before = self.ack_watermark();
         if !self.needs_acks {
-            // Until now everything was promised.
+            // Until now no peer had to acknowledge, so all joins were covered.
             self.acked_seq = self.acked_seq.max(self.interest.summary().seq);
         }
         let waits_for_joining = self.rules.is_enabled(Rule::WaitForJoiningPeers);
@@ -144,13 +144,13 @@ impl Node {
         }
     }
 
-    /// How far a peer has acknowledged this node's rooms on the present link.
+    /// Returns the sequence number that the peer in `slot` has acknowledged on its current link.
     pub(super) fn acked_by(&self, slot: u8) -> Option<u64> {
         let mut links = self.outbound.iter();
         links.find(|it| it.slot == Some(slot))?.acked
     }
 
-    /// Becomes ready when the time has come.
+    /// Makes the node ready once it has joined and has no name conflict.
     fn update_readiness(&mut self, now_ms: u64) {
         self.conflicts.retain(|conflict| now_ms < conflict.until_ms);
         let is_name_conflict =
@@ -179,9 +179,11 @@ impl Node {
         !self.settings.has_seeds || is_alone
     }
 
-    /// Whether a new node has met only nodes that are joining too, while other seeds may still
-    /// answer. Replicas that start together find each other before they find the running cluster,
-    /// and must not found one without its sessions.
+    /// Returns whether a new node has met only other joining nodes while more seeds may still
+    /// respond.
+    ///
+    /// Replicas that start together find each other before they find the running cluster, and must
+    /// not found a new one without its sessions.
     fn may_find_cluster(&self, now_ms: u64) -> bool {
         let mut peers = self.members.peers();
         let is_pending =
@@ -192,9 +194,11 @@ impl Node {
             && now_ms < self.running_since_ms + COLD_START_TIMEOUT_MS
     }
 
-    /// Whether a peer knows this node's rooms, and this node the peer's. Of two nodes that are
-    /// joining each waits for the other, but not for ever: each will wait for the other again when
-    /// that one is ready. One that drains is not waited for: it may take no links any more.
+    /// Returns whether this node and a peer know each other's rooms, or the peer need not be waited
+    /// for.
+    ///
+    /// Two joining nodes wait for each other only for a limited time; each waits again once the
+    /// other is ready. A draining peer is not waited for, as it may no longer accept links.
     fn has_exchanged_with(&self, slot: u8, peer: &Peer, now_ms: u64) -> bool {
         let must_wait = match peer.lifecycle {
             Lifecycle::Joining => now_ms < peer.since_ms + JOINING_PEER_TIMEOUT_MS,
@@ -204,7 +208,7 @@ impl Node {
         !must_wait || (self.acked_by(slot).is_some() && self.unsynced_mask & (1 << slot) == 0)
     }
 
-    /// Keys of counters are shared out among the nodes that are ready.
+    /// Distributes the counter keys among the ready nodes.
     fn update_counter_owners(&mut self, now_ms: u64) {
         let peers = self.members.peers().map(|(_, peer)| peer);
         let ready = peers.filter(|peer| peer.lifecycle == Lifecycle::Ready);
@@ -231,7 +235,7 @@ impl Node {
         }
     }
 
-    /// A number to spread things in time, from the last that was passed in.
+    /// Derives a jitter value from the last random number passed in.
     pub(super) fn jitter(&mut self) -> u64 {
         self.random = mix64(self.random.wrapping_add(0x9e37_79b9_7f4a_7c15));
         self.random

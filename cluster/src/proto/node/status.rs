@@ -1,4 +1,4 @@
-//! What an operator may want to know.
+//! Read-only views of the state machine, for status reports and the simulation.
 
 #[cfg(test)]
 use std::collections::BTreeSet;
@@ -12,32 +12,32 @@ use crate::proto::{Hello, Lifecycle};
 #[cfg(test)]
 use crate::proto::{LinkId, RoomKey};
 
-/// A node that gossip or a link knows.
+/// State of another node known through gossip or a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerSnapshot {
     pub name: Arc<str>,
     pub generation: u64,
     pub address: SocketAddr,
-    /// Its slot, if it is a peer.
+    /// The node's slot, if it is a peer.
     pub slot: Option<u8>,
     pub lifecycle: Lifecycle,
-    /// Whether it counts as a peer: gossip takes it for alive, and it is its node's latest start.
+    /// Whether the node is a peer: gossip considers it alive, and this is its latest generation.
     pub alive: bool,
     pub has_outbound_link: bool,
     pub has_inbound_link: bool,
-    /// Whether its rooms are known exactly. If not, it is sent everything.
+    /// Whether the node's rooms are known exactly. If not, it is sent everything.
     pub is_synced: bool,
-    /// How many of its rooms are known.
+    /// Number of the node's rooms that are known.
     pub rooms: usize,
-    /// Its last change that was applied here.
+    /// Sequence number of the node's last change applied here.
     pub applied_seq: u64,
-    /// This node's last change that it acknowledged.
+    /// Sequence number of the last local change that the node acknowledged.
     pub acked_seq: u64,
 }
 
 impl Node {
-    /// Every other node that gossip or a link knows, by name. Of each the start that is a peer; if none
-    /// is, the latest.
+    /// Returns every other known node, ordered by name: its live generation or, failing that, its
+    /// latest.
     pub(crate) fn peers(&self) -> Vec<PeerSnapshot> {
         let mut nodes: Vec<PeerSnapshot> = Vec::new();
         for incarnation in self.incarnations() {
@@ -53,12 +53,12 @@ impl Node {
         nodes
     }
 
-    /// The addresses of the live peers.
+    /// Returns the addresses of the live peers.
     pub(crate) fn peer_addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.members.peers().map(|(_, peer)| peer.address)
     }
 
-    /// Whether a start of a node has a link to this one, on which it has not been found dead.
+    /// Returns whether a generation of a node has an inbound link but has not become a peer yet.
     pub(crate) fn is_connecting(&self, name: &str, generation: u64) -> bool {
         let mut links = self
             .inbound
@@ -67,7 +67,7 @@ impl Node {
         links.any(|it| *it.hello.name == *name && it.hello.generation == generation)
     }
 
-    /// All starts of other nodes, by name and generation.
+    /// Returns all known generations of the other nodes, ordered by name and generation.
     fn incarnations(&self) -> Vec<PeerSnapshot> {
         let known = self.members.known().iter();
         let mut found: Vec<_> = known
@@ -112,14 +112,14 @@ impl Node {
     }
 }
 
-/// What the simulation looks at.
+/// Accessors for the simulation.
 #[cfg(test)]
 impl Node {
     pub(crate) fn lifecycle(&self) -> Lifecycle {
         self.lifecycle
     }
 
-    /// The slots of all peers, as bits.
+    /// Returns a bit mask of all peer slots.
     pub(crate) fn peer_mask(&self) -> u64 {
         self.peer_mask
     }
@@ -140,7 +140,7 @@ impl Node {
         Some(links.find(is_match)?.link)
     }
 
-    /// The rooms of a peer, if they are known exactly.
+    /// Returns the rooms of a peer, if they are known exactly.
     pub(crate) fn rooms_of(&self, name: &str) -> Option<BTreeSet<RoomKey>> {
         let mut links = self.inbound.iter().filter(|it| it.route_bit != 0);
         Some(links.find(|it| *it.hello.name == *name)?.view.rooms())

@@ -5,14 +5,14 @@ use super::*;
 use crate::proto::fixtures::{hello, live_member, settings, test_address};
 use crate::proto::{ControlFrame, InterestChange, LinkId, Rejection};
 
-/// Node `a`, to which `b` is alive and ready, without links.
+/// Returns node `a` with a ready peer `b`, and no links.
 fn node_with_peer_b() -> Node {
     let mut node = Node::new(settings("a", 1, true), 0);
     node.on_gossip(vec![live_member("b", 10, 2, Lifecycle::Ready)], 0, 0);
     node
 }
 
-/// The same with both links; `b` wants room 7.
+/// Returns node `a` linked both ways with `b`, which has room 7.
 fn node_linked_with_b() -> Node {
     let mut node = node_with_peer_b();
     node.on_outbound_up(LinkId(1), test_address(2), hello("b", 10, 2), 0);
@@ -166,7 +166,7 @@ fn invalid_hellos_are_rejected() {
             Err(expected),
             "{hello:?}"
         );
-        // The same holds for who was dialled.
+        // Dialed nodes are validated the same way.
         node.on_outbound_up(LinkId(9), test_address(9), hello, 0);
         assert_eq!(node.next_frame(LinkId(9), 0), None);
         assert!(node.actions().contains(&Action::CloseLink(LinkId(9))));
@@ -284,7 +284,7 @@ fn dead_peer_is_disconnected_and_not_dialed() {
     assert!(!has_dial_action(&mut node));
     node.on_gossip(vec![live_member("b", 10, 2, Lifecycle::Ready)], 5000, 0);
     assert!(has_dial_action(&mut node));
-    // Its own link is still there, and has said all.
+    // The inbound link is still up, and its view is still synced.
     assert_eq!(
         (node.route(&[RoomKey(7)]), node.route(&[RoomKey(8)])),
         (1, 0)
@@ -355,7 +355,7 @@ fn acks_are_sent_before_snapshots() {
     node.on_frame(LinkId(2), snapshot(4, &[7]), 0).unwrap();
     let frames = drain_link(&mut node, LinkId(1));
     assert_eq!(frames, [ack(4), snapshot(1, &[1])]);
-    // A new link from the peer is acknowledged anew, or the peer would wait for ever.
+    // A new inbound link must be acknowledged again, or the peer would wait forever.
     node.on_inbound_hello(LinkId(3), hello("b", 10, 2), 0)
         .unwrap();
     node.on_frame(LinkId(3), snapshot(4, &[7]), 0).unwrap();
@@ -393,7 +393,7 @@ fn unknown_link_and_invalid_ack_are_rejected() {
     );
     node.on_frame(LinkId(2), ControlFrame::Resync, 0).unwrap();
     assert_eq!(drain_link(&mut node, LinkId(1)), [snapshot(0, &[])]);
-    // What is not known any more can be lost again.
+    // Reporting the loss of an unknown link is harmless.
     node.on_outbound_down(LinkId(8), 0, 0);
     node.on_inbound_down(LinkId(8), 0);
     assert_eq!(node.next_frame(LinkId(8), 0), None);
@@ -450,13 +450,13 @@ fn status_lists_restarted_node_once() {
     let alive = live_member("c", 6, 3, Lifecycle::Ready);
     node.on_gossip(vec![b.clone(), dead(5), alive.clone(), dead(3)], 0, 0);
     assert_eq!(listed(&node), [of_b.clone(), ("c".to_owned(), 6, true)]);
-    // One elsewhere wants the name of a node that is there.
+    // A node at another address claims the name of a live peer.
     let other = live_member("c", 7, 4, Lifecycle::Joining);
     node.on_gossip(vec![b, dead(5), alive, other], 0, 0);
     assert_eq!(listed(&node), [of_b, ("c".to_owned(), 6, true)]);
 }
 
-/// Something that an edge may say, whether it makes sense or not.
+/// Applies an arbitrary, possibly nonsensical, input from the I/O layer.
 fn apply_input(node: &mut Node, kind: u8, [a, b, c]: [u8; 3], now_ms: u64) {
     let (link, port) = (LinkId(u64::from(a % 6)), u16::from(b % 4));
     let name = ["a", "b", "c", "d"][usize::from(c % 4)];
@@ -522,8 +522,8 @@ fn apply_input(node: &mut Node, kind: u8, [a, b, c]: [u8; 3], now_ms: u64) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Whatever the edge says in whatever order, nothing panics, slots and links that are told fit
-    /// together, and a floor that was shown stays.
+    /// For any sequence of inputs, nothing panics, the reported slots and links are consistent, and
+    /// the watermark never decreases.
     #[test]
     fn arbitrary_inputs_preserve_invariants(
         inputs in collection::vec((any::<u8>(), any::<[u8; 3]>(), 0..400_u64), 1..150),

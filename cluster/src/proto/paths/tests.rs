@@ -1,4 +1,4 @@
-//! One node's paths, in a network whose peers reply as the test says.
+//! Tests of one node's path selection against a scripted network.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ struct TestNetwork {
     peers: Vec<PeerSample>,
     /// Peers that `a` does not reach directly.
     unreachable: BTreeSet<&'static str>,
-    /// Peers that pass nothing on.
+    /// Peers that do not relay.
     no_relay: BTreeSet<&'static str>,
     /// The probes of the latest round.
     probes: Vec<(Arc<str>, PathAction)>,
@@ -57,7 +57,7 @@ impl TestNetwork {
         world
     }
 
-    /// Runs rounds; returns the changes with the round, from 1, that each came in.
+    /// Runs rounds. Returns the path changes, each with its round number, starting at 1.
     fn run(&mut self, rounds: u32) -> Vec<(u32, PathAction)> {
         let mut changes = Vec::new();
         for round in 1..=rounds {

@@ -73,7 +73,7 @@ proptest! {
     ) {
         let bytes = [&[kind], &bytes[..], &vec![0; zeros]].concat();
         for bytes in [bytes, mutated_frame] {
-            // Entries of three bytes take the most.
+            // Three-byte entries allocate the most per input byte.
             assert_memory_bound(70, &bytes, || ControlFrame::decode(Bytes::copy_from_slice(&bytes)).is_ok());
         }
     }
@@ -137,7 +137,7 @@ fn oversized_frames_are_rejected() {
         ControlFrame::decode(answer.encode()),
         Err(MalformedFrame { kind: KIND_ANSWER })
     );
-    // The last of these changes would have no number.
+    // The sequence number of this change would overflow.
     let delta = ControlFrame::Delta {
         from: u64::MAX,
         changes: vec![InterestChange::Join(RoomKey(1))],

@@ -1,4 +1,4 @@
-//! What must hold at every step.
+//! Invariants checked after every step.
 
 use super::{CheckResult, FaultMode, World};
 use crate::proto::{Lifecycle, RoomKey};
@@ -15,7 +15,8 @@ impl World {
         Ok(())
     }
 
-    /// A node's own promises, and what its edge was told.
+    /// Checks that the watermark never decreases, and that the node's state matches its emitted
+    /// actions.
     fn check_local_state(&mut self, host: usize) -> CheckResult {
         let Some((process, _)) = self.any_process(host) else {
             return Ok(());
@@ -42,7 +43,7 @@ impl World {
         Ok(())
     }
 
-    /// What `from` accepts for a room that `to` was promised goes there.
+    /// Checks that `from` forwards every room whose join the watermark of `to` covers.
     fn check_forwards(&mut self, from: usize, to: usize) -> CheckResult {
         if self.kind == FaultMode::Corrupting || self.hosts[from].is_stopped {
             return Ok(());
@@ -66,7 +67,7 @@ impl World {
         }
         self.stats.checks += 1;
         if sender.node.route(&[]) & (1 << slot) != 0 {
-            // Everything goes there.
+            // The receiver is sent everything.
             return Ok(());
         }
         for (room, seq) in receiver

@@ -1,4 +1,4 @@
-//! When nothing goes wrong any more, all must be well soon.
+//! Convergence checks: once the faults stop, all nodes must agree soon.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,17 @@ use super::host::Process;
 use super::{CheckResult, World};
 use crate::proto::{Lifecycle, RoomKey};
 
-/// Longer than any telling takes.
+/// Upper bound of the time that a count takes to propagate.
 const PROPAGATION_SLACK_MS: u64 = 4000;
 
 impl World {
-    /// Nothing goes wrong from now on: ways are healed, processes run, nobody drains.
+    /// Stops all faults: heals partitions, resumes or restarts processes, and replaces draining
+    /// nodes.
     pub(super) fn stop_faults(&mut self) -> CheckResult {
         self.faults_stopped = true;
         self.partitions.clear();
         self.clear_suspicions();
-        // Unlucky dice alone must not make a node dead.
+        // Random choice of gossip targets alone must not make a node look dead.
         self.failure_timeout_ms = 8000;
         for host in 0..self.hosts.len() {
             if let Some(boot) = self.any_process(host).map(|it| it.0.boot) {
@@ -32,7 +33,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether everybody knows everything.
+    /// Checks that every node is ready and has an exact view of all others.
     pub(super) fn check_converged(&self) -> CheckResult {
         for host in 0..self.hosts.len() {
             let process = self.running_process(host)?;
@@ -67,7 +68,7 @@ impl World {
         process.ok_or_else(|| format!("host{host} does not run"))
     }
 
-    /// Whether a host has another's rooms exactly, and is linked with it.
+    /// Checks that `host` is linked with `other` and knows its rooms exactly.
     fn check_peer_view(&self, host: usize, other: usize) -> CheckResult {
         let (here, there) = (self.running_process(host)?, self.running_process(other)?);
         let name = &self.hosts[other].name;
@@ -99,10 +100,10 @@ impl World {
         Ok(())
     }
 
-    /// Whether a host that counts a key knows what the others count of it.
+    /// Checks that a host knows the other hosts' sum for each key that it counts.
     ///
-    /// What ends by time ends later where it was told, by as long as the telling took; so that is
-    /// looked at only when all that ends soon has ended for some time.
+    /// A remote copy of a count expires later by the propagation delay, so this is checked only
+    /// once all short-lived counts have been expired for a while.
     fn check_counters(&self, host: usize) -> CheckResult {
         let mut parts = self
             .hosts
@@ -135,7 +136,7 @@ impl World {
         Ok(())
     }
 
-    /// What ends after this outlives the world.
+    /// Returns the time beyond which a count is considered to outlive the run.
     fn long_lived_after_ms(&self) -> u64 {
         self.now_ms + 600_000
     }

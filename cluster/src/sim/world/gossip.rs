@@ -1,4 +1,4 @@
-//! Gossip as the nodes' edges do it: on the links, with heartbeats, each with its own view.
+//! Simulated gossip: heartbeats over the links, with a separate view in each process.
 
 use std::sync::Arc;
 
@@ -6,25 +6,24 @@ use super::host::address;
 use super::{CheckResult, Event, World};
 use crate::proto::{GossipMember, InterestSummary, Lifecycle};
 
-/// How often a process gossips.
 const GOSSIP_INTERVAL_MS: u64 = 250;
 
-/// What is known of one start of a node.
+/// A process's gossip state for one generation of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct GossipEntry {
     pub(super) lifecycle: Lifecycle,
     pub(super) interest: Option<InterestSummary>,
-    /// Rises with each change of the two.
+    /// Increases whenever `lifecycle` or `interest` changes.
     pub(super) version: u64,
     heartbeat: u64,
-    /// Heartbeats that came here, and when the last did.
+    /// Number of heartbeats received, and arrival time of the last one.
     heartbeats_received: u64,
     heartbeat_at_ms: u64,
-    /// Until when it is taken for dead whatever is heard of it.
+    /// Time until which the node is considered dead regardless of heartbeats.
     suspected_until_ms: u64,
 }
 
-/// All that a process knows, as it is sent.
+/// A process's complete gossip state, as sent to others.
 pub(super) type GossipMessage = Arc<Vec<((usize, u64), GossipEntry)>>;
 
 impl GossipEntry {
@@ -65,7 +64,8 @@ impl World {
             .iter()
             .map(|(who, entry)| (*who, entry.clone()));
         let message: GossipMessage = Arc::new(message.collect());
-        // Two of those that are known, dead or alive, and one of the seeds: the first two hosts.
+        // Gossip with two known nodes, dead or alive, and with one of the seeds (the first two
+        // hosts).
         let is_known = |to: &usize| *to != host && message.iter().any(|(who, _)| who.0 == *to);
         let known = any.map(|to| to as usize).into_iter().filter(is_known);
         for to in known.chain([seed]) {
@@ -113,7 +113,7 @@ impl World {
         self.update_view(host)
     }
 
-    /// Tells the node what gossip knows, if that has changed.
+    /// Passes gossip's view to the node, if it has changed.
     fn update_view(&mut self, host: usize) -> CheckResult {
         let (world_ms, timeout_ms, random) =
             (self.now_ms, self.failure_timeout_ms, self.rng.next());
@@ -141,7 +141,7 @@ impl World {
         self.run_actions(host)
     }
 
-    /// A process takes a node for dead that is not.
+    /// Makes a process consider a random node dead for a while.
     pub(super) fn falsely_suspect_peer(&mut self, host: usize) {
         let until_ms = self.now_ms + 200 + self.rng.below(3000);
         let at = self.rng.next();
@@ -158,7 +158,7 @@ impl World {
         }
     }
 
-    /// Nobody is taken for dead any more but for silence.
+    /// Ends all false suspicions.
     pub(super) fn clear_suspicions(&mut self) {
         let processes = self
             .hosts

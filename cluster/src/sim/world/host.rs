@@ -1,4 +1,4 @@
-//! A host, and the process that may run on it.
+//! A simulated host, and the process that may run on it.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -15,15 +15,15 @@ const LINGER_MS: u64 = 700;
 pub(super) struct Host {
     pub(super) name: Arc<str>,
     pub(super) address: SocketAddr,
-    /// The generation of the last start, as it is kept on disk.
+    /// Generation of the last run, as persisted on disk.
     generation: u64,
-    /// How far the wall clock is off.
+    /// Offset of the wall clock.
     pub(super) clock_offset_ms: u64,
     pub(super) process: Option<Process>,
     pub(super) is_stopped: bool,
-    /// What happened while it was stopped.
+    /// Events that arrived while the process was paused.
     pub(super) backlog: Vec<Event>,
-    /// What it counts, with the ends; kept over restarts.
+    /// The application's counts with their expiry times; they survive restarts.
     pub(super) counts: BTreeMap<Bytes, Vec<(u64, u32)>>,
 }
 
@@ -31,22 +31,22 @@ pub(super) struct Process {
     pub(super) node: Node,
     pub(super) boot: u64,
     pub(super) generation: u64,
-    /// When its clock showed 0.
+    /// World time at which the process's clock showed 0.
     clock_origin_ms: u64,
-    /// What gossip here knows of all, itself included, by host and generation.
+    /// Gossip state of all nodes, including this one, by host and generation.
     pub(super) gossip: BTreeMap<(usize, u64), GossipEntry>,
-    /// The view of it that the node was given last.
+    /// The view last passed to the node.
     pub(super) last_view: Vec<GossipMember>,
-    /// Peers as the edge was told, by slot.
+    /// Peers by slot, according to the node's actions.
     pub(super) slots: BTreeMap<u8, Arc<str>>,
-    /// Links for forwards as the edge was told, by slot.
+    /// Outbound links by slot, according to the node's actions.
     pub(super) linked: BTreeMap<u8, LinkId>,
     pub(super) lifecycle: Lifecycle,
-    /// Rooms that have members, with the numbers of their joins.
+    /// Rooms that have members, with the sequence numbers of their joins.
     pub(super) rooms: BTreeMap<u64, u64>,
-    /// The highest join that was covered by the floor.
+    /// Highest join that the ack watermark has covered.
     pub(super) watermark: u64,
-    /// What the others count, as told, and when.
+    /// The other nodes' counts, with the time at which they were reported.
     pub(super) remote_counts: BTreeMap<Bytes, (u64, Vec<TtlAmount>)>,
 }
 
@@ -70,7 +70,7 @@ pub(super) fn address(host: usize) -> SocketAddr {
 }
 
 impl Process {
-    /// Changes what gossip tells of it.
+    /// Updates this process's own gossip entry.
     fn publish(&mut self, host: usize, change: impl FnOnce(&mut GossipEntry)) {
         if let Some(own) = self.gossip.get_mut(&(host, self.generation)) {
             change(own);
@@ -88,7 +88,7 @@ impl World {
         let boot = self.next_id;
         let clock_origin_ms = self.now_ms - self.rng.below(900_000);
         let it = &mut self.hosts[host];
-        // The edge keeps the last generation, so that a clock set back cannot bring it again.
+        // The last generation is persisted, so that a clock stepped back cannot repeat it.
         it.generation = (self.now_ms + it.clock_offset_ms).max(it.generation + 1);
         let settings = NodeSettings {
             name: it.name.clone(),
@@ -115,7 +115,7 @@ impl World {
             remote_counts: BTreeMap::new(),
         });
         self.stats.starts += 1;
-        // After a restart the program says again what it counts.
+        // After a restart the application sets its counts again.
         for key in self.hosts[host].counts.keys().cloned().collect::<Vec<_>>() {
             self.report_count(host, key)?;
         }
@@ -124,7 +124,7 @@ impl World {
         Ok(())
     }
 
-    /// The process ends, however that came.
+    /// Terminates a host's process and breaks its links.
     pub(super) fn terminate(&mut self, host: usize) {
         self.hosts[host].process = None;
         self.hosts[host].is_stopped = false;
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// A stopped process goes on, and finds all that came meanwhile.
+    /// Resumes a paused process and delivers its backlog.
     pub(super) fn resume(&mut self, host: usize, boot: u64) -> CheckResult {
         if self.process(host, boot).is_none() || !self.hosts[host].is_stopped {
             return Ok(());
@@ -147,12 +147,12 @@ impl World {
         Ok(())
     }
 
-    /// The process of a host, if it is still that one, and what its clock shows.
+    /// Returns a host's process and its clock, if its boot number is still `boot`.
     pub(super) fn process(&mut self, host: usize, boot: u64) -> Option<(&mut Process, u64)> {
         self.any_process(host).filter(|(it, _)| it.boot == boot)
     }
 
-    /// The process of a host, whichever it is, and what its clock shows.
+    /// Returns a host's current process and its clock.
     pub(super) fn any_process(&mut self, host: usize) -> Option<(&mut Process, u64)> {
         let process = self.hosts[host].process.as_mut()?;
         let now_ms = self.now_ms - process.clock_origin_ms;
@@ -161,7 +161,7 @@ impl World {
 
     pub(super) fn tick(&mut self, host: usize, boot: u64) -> CheckResult {
         let random = self.rng.next();
-        // Now and then the process is busy.
+        // Sometimes the process is busy and ticks late.
         let late = self.rng.below(10) * self.rng.below(10);
         let Some((process, now_ms)) = self.process(host, boot) else {
             return Ok(());
@@ -174,7 +174,7 @@ impl World {
         self.run_actions(host)
     }
 
-    /// Carries out what a node decided.
+    /// Executes the pending actions of a host's node.
     pub(super) fn run_actions(&mut self, host: usize) -> CheckResult {
         let Some((process, _)) = self.any_process(host) else {
             return Ok(());
@@ -235,7 +235,7 @@ impl World {
                 true
             }
         };
-        // Nothing more can be said of it here, for the action has been used.
+        // The action has been moved, so the message cannot include it.
         is_consistent
             .then_some(())
             .ok_or_else(|| "an action does not fit those before".into())

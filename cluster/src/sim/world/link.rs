@@ -1,4 +1,4 @@
-//! Links: dials, frames under way, and losses that each end notices for itself.
+//! Simulated links: dials, frames in flight, and losses that each end detects separately.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -7,34 +7,32 @@ use super::host::address;
 use super::{CheckResult, Event, FaultMode, World};
 use crate::proto::{ControlFrame, Hello, InterestChange, LinkId, Rejection, RoomKey};
 
-/// How often a link is looked at.
 const LINK_CHECK_INTERVAL_MS: u64 = 500;
-/// How long the edge waits for an answer to a dial.
 const DIAL_TIMEOUT_MS: u64 = 2000;
 
 #[derive(Default)]
 pub(super) struct SimLink {
-    /// Who dialled, host and boot.
+    /// Host and boot number of the dialer.
     pub(super) from: (usize, u64),
-    /// Who was reached; the boot is 0 until then.
+    /// Host and boot number of the target. The boot number is 0 until the dial arrives.
     pub(super) to: (usize, u64),
     frames: VecDeque<ControlFrame>,
-    /// When the last frame under way arrives.
+    /// Arrival time of the last frame in flight.
     last_arrival_ms: u64,
-    /// Whether the dialler has it.
+    /// Whether the dialer considers the link up.
     pub(super) is_out_up: bool,
-    /// Whether the one that was dialled has it.
+    /// Whether the target considers the link up.
     pub(super) is_in_up: bool,
-    /// Whether the dialler has heard what came of its dial, as it always does.
+    /// Whether the dialer has received its dial's result, as it always does eventually.
     is_dial_complete: bool,
-    /// Whether nothing passes on it any more, noticed or not.
+    /// Whether the link is broken, even if neither end has noticed.
     pub(super) is_lost: bool,
-    /// Since when the ends do not hear each other, and how long they bear that.
+    /// Time since which the ends cannot reach each other.
     silent_since_ms: Option<u64>,
     idle_timeout_ms: u64,
 }
 
-/// What a dialler hears.
+/// Result of a dial.
 #[derive(Clone, Debug)]
 pub(super) enum DialResult {
     Up(Hello),
@@ -102,7 +100,7 @@ impl World {
         let Some(wire) = self.links.get_mut(&link) else {
             return Ok(());
         };
-        // The way may have been cut, or the other end gone, before the answer came.
+        // The link may have broken before the result arrived.
         let answer = if wire.is_lost {
             DialResult::Timeout
         } else {
@@ -129,7 +127,7 @@ impl World {
         self.run_actions(host)
     }
 
-    /// A link can write a few frames.
+    /// Writes up to three frames to a link.
     pub(super) fn write_frames(&mut self, link: LinkId) -> CheckResult {
         for _ in 0..1 + self.rng.below(3) {
             let Some(wire) = self.links.get(&link).filter(|wire| wire.is_out_up) else {
@@ -172,7 +170,7 @@ impl World {
         };
         let (from, (host, boot)) = (wire.from.0, wire.to);
         if !self.can_reach(from, host) {
-            // Sent again, until the link is given up.
+            // Retransmit until the link times out.
             self.schedule(100, Event::FrameArrived(link));
             return Ok(());
         }
@@ -192,7 +190,7 @@ impl World {
         self.run_actions(host)
     }
 
-    /// Loses or changes frames, in worlds that do.
+    /// Drops or corrupts a frame, depending on the world's fault mode.
     fn inject_frame_fault(&mut self, mut frame: ControlFrame) -> Option<ControlFrame> {
         if self.faults_stopped || self.kind == FaultMode::Reliable || !self.rng.percent(8) {
             return Some(frame);
@@ -223,7 +221,7 @@ impl World {
         Some(frame)
     }
 
-    /// A link is given up when its ends have not heard each other for a while.
+    /// Breaks a link whose ends have been unable to reach each other for its idle timeout.
     pub(super) fn check_idle_timeout(&mut self, link: LinkId) {
         let Some(wire) = self.links.get(&link).filter(|wire| !wire.is_lost) else {
             return;
@@ -248,7 +246,7 @@ impl World {
         }
     }
 
-    /// Nothing passes any more; some of what is under way still arrives. Each end notices later.
+    /// Breaks a link. Some frames in flight still arrive, and each end notices later.
     pub(super) fn break_link(&mut self, link: LinkId) {
         let spread = if self.faults_stopped { 200 } else { 3000 };
         let (out_after, in_after) = (self.rng.below(spread), self.rng.below(spread));
@@ -289,7 +287,7 @@ impl World {
         self.run_actions(host)
     }
 
-    /// A process closes a link; sometimes its edge says so again.
+    /// Closes a link at a node's request. Sometimes the closing is also reported back to the node.
     pub(super) fn close_link(&mut self, host: usize, link: LinkId) {
         self.stats.hangups += 1;
         self.break_link(link);
@@ -313,7 +311,7 @@ impl World {
         }
     }
 
-    /// A host's own end of a link is gone, and nobody there is told.
+    /// Drops a host's end of a link without notifying its node.
     pub(super) fn drop_end(&mut self, host: usize, link: LinkId) {
         if let Some(wire) = self.links.get_mut(&link) {
             wire.is_out_up &= wire.from.0 != host;
@@ -322,7 +320,7 @@ impl World {
         self.remove_if_closed(link);
     }
 
-    /// A link that neither end has is forgotten.
+    /// Removes a link that is down at both ends.
     fn remove_if_closed(&mut self, link: LinkId) {
         let is_over =
             |it: &SimLink| it.is_dial_complete && it.is_lost && !it.is_out_up && !it.is_in_up;
@@ -331,7 +329,7 @@ impl World {
         }
     }
 
-    /// All links that start or end at a host.
+    /// Returns all links that start or end at `host`.
     pub(super) fn links_of(&self, host: usize) -> Vec<LinkId> {
         let links = self
             .links

@@ -1,14 +1,14 @@
-//! What clients, operators and bad luck do.
+//! Random client operations, operator actions and injected faults.
 
 use bytes::Bytes;
 
 use super::{CheckResult, Event, World};
 use crate::proto::RoomKey;
 
-/// Rooms; so few that they come and go all the time, and more than a snapshot's frame takes.
+/// Number of rooms: few enough for constant churn, but more than fit in one snapshot frame.
 const ROOM_COUNT: u64 = 10;
 const COUNTER_KEYS: [&str; 4] = ["a", "b", "c", "d"];
-/// Counts that end soon, and counts that outlive the world.
+/// Lifetimes of counts that expire during a run, and of counts that outlive it.
 const SHORT_TTL_MS: u64 = 2000;
 const LONG_TTL_MS: u64 = 3_600_000;
 
@@ -59,7 +59,7 @@ impl World {
         self.run_actions(host)
     }
 
-    /// More changes at once than are kept for a link that lags.
+    /// Makes more changes at once than the log retains for a lagging link.
     fn join_many(&mut self, host: usize) -> CheckResult {
         for _ in 0..3 * ROOM_COUNT {
             self.join_or_leave(host)?;
@@ -82,7 +82,7 @@ impl World {
         self.report_count(host, key)
     }
 
-    /// Tells a node what its program counts of a key.
+    /// Passes a host's current count for `key` to its node.
     pub(super) fn report_count(&mut self, host: usize, key: Bytes) -> CheckResult {
         let world_ms = self.now_ms;
         let parts = self.hosts[host].counts.get(&key).into_iter().flatten();
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// Cuts the ways between a host and another, or all others, in one direction or both.
+    /// Cuts the routes between a host and one or all others, in one or both directions.
     fn partition_random_hosts(&mut self) {
         let hosts = self.hosts.len();
         let host = self.rng.below(hosts as u64) as usize;
@@ -158,7 +158,7 @@ impl World {
         self.run_actions(host)
     }
 
-    /// The wall clock is set, back as likely as forward.
+    /// Steps the wall clock, backward or forward with equal probability.
     fn step_clock(&mut self, host: usize) {
         self.hosts[host].clock_offset_ms = self.rng.below(1_000_000);
     }

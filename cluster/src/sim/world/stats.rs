@@ -1,4 +1,4 @@
-//! How often what happened, over all worlds.
+//! Event counts over all simulated worlds.
 
 use crate::proto::ControlFrame;
 use tidings_bounds::sim_stats;
@@ -6,7 +6,7 @@ use tidings_bounds::sim_stats;
 sim_stats! { pub(in crate::sim), more than 50:
     starts kills stops drains cuts losses timeouts hangups distrusts downs joins
     snapshots deltas resyncs others spoiled
-    // Pairs of nodes that were looked at, and the promises between them.
+    // Node pairs checked, and forwarding guarantees verified between them.
     checks promises
 }
 

@@ -1,4 +1,4 @@
-//! Inputs for property tests: JSON as clients may send it, and text that is nearly a packet.
+//! Proptest strategies for client JSON and for text that resembles a packet.
 
 use proptest::prelude::*;
 use serde_json::{Map, Value};
@@ -16,7 +16,7 @@ pub(super) fn json() -> impl Strategy<Value = Value> {
     nested(leaf, "[a-z\\PC\u{0}-\u{1f}\"]{0,6}")
 }
 
-/// JSON full of placeholders, right and wrong ones, and of things that resemble them.
+/// JSON with many valid and invalid placeholders, and objects that resemble them.
 pub(super) fn placeholders() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         4 => (0..3_u64).prop_map(Value::from),
@@ -30,8 +30,8 @@ pub(super) fn placeholders() -> impl Strategy<Value = Value> {
     nested(leaf, "_placeholder|num|x")
 }
 
-/// Text that begins like a packet and goes on in the characters that packets are made of, or
-/// like one in every way but for a character here and there.
+/// Text that starts like a packet and continues with random packet characters, or that is a nearly
+/// valid packet.
 pub(super) fn packet_like_text() -> impl Strategy<Value = String> {
     let head = "[0-6b]?[0-6]([0-9]{0,3}-)?(/[a-z?€\u{1e}]{0,4},?)?[0-9]{0,20}";
     let tail = r#"[\[\]{}"ab\\,: 1\u{1e}]{0,24}"#;

@@ -1,8 +1,8 @@
-//! Engine.IO 4: packet types, poll bodies and the handshake.
+//! Engine.IO 4: packet types, polling payloads and the handshake.
 //!
-//! <https://github.com/socketio/engine.io-protocol>: a packet is one character for its type and
-//! its data. On a WebSocket each is one frame and attachments are binary frames; a poll body joins
-//! packets with U+001E and spells attachments as `b` and base64.
+//! See <https://github.com/socketio/engine.io-protocol>. A packet is one type character followed by
+//! its data. On a WebSocket each packet is one frame, and attachments are binary frames. A polling
+//! payload joins packets with U+001E and encodes attachments as `b` followed by base64.
 
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ use serde::Serialize;
 use super::DecodeError;
 use super::frame::Frame;
 
-/// A message without Socket.IO around it.
+/// A bare Engine.IO message, without Socket.IO framing.
 #[derive(Clone, Debug)]
 pub enum RawMessage {
-    /// Text.
+    /// A text message.
     Text(String),
-    /// Bytes.
+    /// A binary message.
     Binary(Bytes),
 }
 
-/// The most packets to put into one poll answer for a client that may be of python-engineio, which refuses
-/// to read more.
+/// Maximum number of packets in one poll response for a client that may be python-engineio, which
+/// rejects more.
 pub const MAX_POLL_PACKETS: usize = 16;
 
-/// Stands between the packets of a poll body.
+/// Separates the packets of a polling payload.
 const SEPARATOR: char = '\u{1e}';
 
-/// Clients differ in whether they pad.
+/// Base64 with optional padding when decoding, since clients differ on it.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -42,25 +42,26 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub enum Packet<'a> {
     /// The handshake, which only servers send.
     Open(&'a str),
-    /// The sender wants the session to end.
+    /// A request to close the session.
     Close,
-    /// A heartbeat, or with `probe` the test of a transport before an upgrade.
+    /// A heartbeat or, with the data `probe`, a test of a transport before an upgrade.
     Ping(&'a str),
-    /// The answer to a ping, with the ping's data.
+    /// The reply to a ping, echoing its data.
     Pong(&'a str),
-    /// Text for the layer above.
+    /// A text message for the Socket.IO layer.
     Message(&'a str),
-    /// An attachment for the layer above.
+    /// A binary attachment for the Socket.IO layer.
     Binary(Bytes),
-    /// The probed transport takes over.
+    /// Completes the upgrade to the probed transport.
     Upgrade,
-    /// Nothing: ends a poll early.
+    /// An empty packet, used to end a poll early.
     Noop,
 }
 
-/// Reads one text packet, as a WebSocket frame holds it.
+/// Decodes one text packet, such as the content of a WebSocket frame.
 ///
-/// Like the reference, it takes `b<base64>` here too, and ignores data where a type has none.
+/// Like the reference implementation, accepts `b<base64>` here too, and ignores data after a type
+/// that takes none.
 ///
 /// # Errors
 ///
@@ -82,17 +83,17 @@ pub fn decode_text(text: &str) -> Result<Packet<'_>, DecodeError> {
     })
 }
 
-/// Reads the packets of a poll body in order. The first error is the last item.
+/// Decodes the packets of a polling payload in order. Iteration stops after the first error.
 pub fn decode_payload(body: &str) -> Payload<'_> {
     Payload(Some(body))
 }
 
-/// The packets of a body, one after the other.
+/// Iterator over the packets of a polling payload.
 #[derive(Clone, Debug)]
 pub struct Payload<'a>(Option<&'a str>);
 
 impl<'a> Payload<'a> {
-    /// What is left of the body, if there are more packets.
+    /// Returns the part of the payload that has not been decoded yet, if any.
     pub fn rest(&self) -> Option<&'a str> {
         self.0
     }
@@ -113,7 +114,7 @@ impl<'a> Iterator for Payload<'a> {
     }
 }
 
-/// Joins packets into a poll answer, in one allocation of the exact size.
+/// Joins packets into a polling payload, using a single allocation of the exact size.
 pub fn encode_payload<'f, I>(frames: I) -> Bytes
 where
     I: IntoIterator<Item = &'f Frame, IntoIter: Clone>,
@@ -134,7 +135,7 @@ where
     body.freeze()
 }
 
-/// How many bytes a packet takes in a poll answer, without separators.
+/// Returns the encoded size of a packet in a polling payload, excluding separators.
 pub fn poll_len(frame: &Frame) -> usize {
     let len = frame.payload().len();
     if frame.is_binary() {
@@ -156,51 +157,51 @@ fn write_poll(frame: &Frame, body: &mut BytesMut) {
         .expect("the buffer was sized by the rule of base64");
 }
 
-/// A text message from its data, which must not hold U+001E if it may leave in a poll answer.
+/// Encodes a text message. `data` must not contain U+001E if the frame may be sent by polling.
 pub fn message(data: &str) -> Frame {
     Frame::from_parts(&["4", data])
 }
 
-/// The heartbeat.
+/// Returns a ping packet.
 pub fn ping() -> Frame {
     Frame::from_static(b"\x81\x012")
 }
 
-/// The answer to a ping that carried `data`, such as `probe`.
+/// Encodes the reply to a ping that carried `data`, such as `probe`.
 pub fn pong(data: &str) -> Frame {
     Frame::from_parts(&["3", data])
 }
 
-/// The end of the session.
+/// Returns a close packet, which ends the session.
 pub fn close() -> Frame {
     Frame::from_static(b"\x81\x011")
 }
 
-/// The end of a poll that has nothing to say.
+/// Returns a noop packet, which ends a poll without data.
 pub fn noop() -> Frame {
     Frame::from_static(b"\x81\x016")
 }
 
-/// What a client must know about its new session.
+/// Session parameters that the server sends to a new client.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Handshake<'a> {
-    /// Names the session in every later request; a secret of the client's.
+    /// Session id for all later requests. Secret, since it grants access to the session.
     pub sid: &'a str,
-    /// The transports that the client may change to.
+    /// Transports that the client may upgrade to.
     pub upgrades: &'a [&'a str],
-    /// How often the server sends a ping.
+    /// Interval between the server's pings.
     #[serde(serialize_with = "milliseconds")]
     pub ping_interval: Duration,
-    /// How long after a missing ping or pong the other side counts as gone.
+    /// Time after a missed ping or pong at which the other side is considered dead.
     #[serde(serialize_with = "milliseconds")]
     pub ping_timeout: Duration,
-    /// The largest body or frame that the server reads, in bytes.
+    /// Maximum size of a request body or frame, in bytes.
     pub max_payload: usize,
 }
 
 impl Handshake<'_> {
-    /// The packet that opens the session.
+    /// Encodes the packet that opens the session.
     pub fn packet(&self) -> Frame {
         let json = serde_json::to_string(self).expect("strings and integers always serialize");
         Frame::from_parts(&["0", &json])
@@ -331,7 +332,7 @@ mod tests {
         );
     }
 
-    /// What a poll may carry: text without the separator, or bytes.
+    /// Frames that a polling payload can carry: text without the separator, or binary data.
     fn frames() -> impl Strategy<Value = Vec<Frame>> {
         prop::collection::vec(
             prop_oneof![

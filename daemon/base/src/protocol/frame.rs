@@ -1,8 +1,8 @@
-//! One outgoing packet, encoded once and shared by every connection that sends it.
+//! An outgoing packet, encoded once and shared by all connections that send it.
 //!
-//! The buffer holds the WebSocket head and, right behind it, the payload. A WebSocket connection
-//! writes all of it; a polling connection uses the payload alone. Heads are those of RFC 6455,
-//! section 5.2, with FIN set and no mask, as a server must send them.
+//! The buffer holds the WebSocket header followed by the payload. A WebSocket connection writes the
+//! whole buffer; a polling connection uses only the payload. Headers follow RFC 6455, section 5.2,
+//! with FIN set and no mask, as required of a server.
 
 use std::fmt;
 
@@ -12,34 +12,34 @@ const TEXT: u8 = 0x81;
 const BINARY: u8 = 0x82;
 const CLOSE: u8 = 0x88;
 
-/// The most that fits behind the two-byte head, and into any control frame.
+/// Largest payload that fits a two-byte header. Also the limit for control frames.
 const MAX_SHORT_LEN: usize = 125;
-/// Marks in the second byte that the length follows in two bytes.
+/// Value of the second header byte when a 16-bit length follows.
 const LEN_U16_MARKER: u8 = 126;
-/// Marks in the second byte that the length follows in eight bytes.
+/// Value of the second header byte when a 64-bit length follows.
 const LEN_U64_MARKER: u8 = 127;
 
-/// One Engine.IO packet ready to send: WebSocket head and payload in one shared buffer.
+/// An encoded Engine.IO packet: WebSocket header and payload in one shared buffer.
 ///
-/// Cloning costs a reference count. The head says by itself how long it is and whether the payload
-/// is binary, so the handle is no larger than [`Bytes`].
+/// Cloning only increments a reference count. The header encodes its own length and the payload
+/// type, so a `Frame` is no larger than [`Bytes`].
 #[derive(Clone, Eq, PartialEq)]
 pub struct Frame(Bytes);
 
 impl Frame {
-    /// A text packet; `payload` begins with the packet type.
+    /// Encodes a text packet. `payload` must start with the packet type.
     pub fn text(payload: &str) -> Self {
         Self::from_parts(&[payload])
     }
 
-    /// A binary packet, which on a WebSocket has no type in front of its bytes.
+    /// Encodes a binary packet, which has no type prefix on a WebSocket.
     pub fn binary(payload: &[u8]) -> Self {
         let mut buffer = buffer_with_header(BINARY, payload.len());
         buffer.put_slice(payload);
         Self(buffer.freeze())
     }
 
-    /// A text packet made of `parts` in order, each copied once.
+    /// Encodes a text packet by concatenating `parts`, copying each once.
     pub fn from_parts(parts: &[&str]) -> Self {
         let mut buffer = buffer_with_header(TEXT, parts.iter().map(|part| part.len()).sum());
         for part in parts {
@@ -48,27 +48,28 @@ impl Frame {
         Self(buffer.freeze())
     }
 
-    /// A frame whose bytes, head included, are part of the program.
+    /// Wraps static bytes that already include the WebSocket header.
     pub(super) const fn from_static(ws: &'static [u8]) -> Self {
         Self(Bytes::from_static(ws))
     }
 
-    /// What a WebSocket connection writes.
+    /// Returns the complete WebSocket frame, including its header.
     pub fn ws(&self) -> &Bytes {
         &self.0
     }
 
-    /// How many bytes a WebSocket connection writes; what the frame counts for in an outbox.
+    /// Returns the size of the WebSocket frame, which is also what it counts towards an outbox's
+    /// limit.
     pub fn ws_len(&self) -> usize {
         self.0.len()
     }
 
-    /// The packet without the WebSocket head.
+    /// Returns the packet without the WebSocket header.
     pub fn payload(&self) -> &[u8] {
         &self.0[self.header_len()..]
     }
 
-    /// Whether the payload is an attachment rather than text.
+    /// Returns whether the payload is a binary attachment rather than text.
     pub fn is_binary(&self) -> bool {
         self.0[0] == BINARY
     }
@@ -89,7 +90,7 @@ impl Frame {
 }
 
 impl fmt::Debug for Frame {
-    /// Sizes only: frames reach logs, payloads must not.
+    /// Prints sizes only, so that payloads never reach the log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Frame")
             .field("binary", &self.is_binary())
@@ -98,17 +99,18 @@ impl fmt::Debug for Frame {
     }
 }
 
-/// What a WebSocket connection writes of several.
+/// Returns the total size of `frames` on a WebSocket.
 pub fn total_ws_len(frames: &[Frame]) -> usize {
     frames.iter().map(Frame::ws_len).sum()
 }
 
-/// Bytes of a close frame's reason: the frame has room for 125, two of which are the code.
+/// Maximum length of a close reason: 125 bytes of payload, minus two for the code.
 pub const MAX_CLOSE_REASON_BYTES: usize = MAX_SHORT_LEN - size_of::<u16>();
 
-/// A ready WebSocket close frame. A `reason` longer than `MAX_REASON` is cut between characters.
+/// Encodes a WebSocket close frame. `reason` is truncated to `MAX_CLOSE_REASON_BYTES` at a
+/// character boundary.
 ///
-/// RFC 6455 (7.4) keeps 1005, 1006 and 1015 for codes that never go on the wire.
+/// RFC 6455 (7.4) reserves the codes 1005, 1006 and 1015, which must never be sent.
 pub fn close_frame(code: u16, reason: &str) -> Bytes {
     let reason = truncate_utf8(reason, MAX_CLOSE_REASON_BYTES);
     let mut buffer = buffer_with_header(CLOSE, size_of::<u16>() + reason.len());
@@ -117,7 +119,7 @@ pub fn close_frame(code: u16, reason: &str) -> Bytes {
     buffer.freeze()
 }
 
-/// The longest beginning of `text` that has at most `max` bytes and ends between characters.
+/// Truncates `text` to at most `max` bytes, at a character boundary.
 pub fn truncate_utf8(text: &str, max: usize) -> &str {
     let mut end = text.len().min(max);
     while !text.is_char_boundary(end) {
@@ -126,7 +128,7 @@ pub fn truncate_utf8(text: &str, max: usize) -> &str {
     &text[..end]
 }
 
-/// A buffer that holds the head and has room for exactly `len` bytes more.
+/// Allocates a buffer that contains the frame header and has capacity for exactly `len` more bytes.
 fn buffer_with_header(opcode: u8, len: usize) -> BytesMut {
     let (mark, extra) = match len {
         0..=MAX_SHORT_LEN => (len as u8, 0),
@@ -148,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes a frame apart with another implementation of RFC 6455.
+    /// Parses a frame with an independent implementation of RFC 6455.
     fn parse(ws: &[u8]) -> (OpCode, &[u8]) {
         let mut cursor = std::io::Cursor::new(ws);
         let (header, len) = FrameHeader::parse(&mut cursor).unwrap().unwrap();

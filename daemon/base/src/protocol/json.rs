@@ -1,7 +1,7 @@
-//! JSON from clients: checked as text, walked as tokens, never turned into a tree.
+//! Validation and tokenizing of client JSON, without building a tree.
 //!
-//! serde_json decides what is valid; it skips values without recursion, so hostile nesting costs
-//! no stack. Once a text is known to be valid, finding its tokens takes no grammar at all.
+//! serde_json decides what is valid. It skips values iteratively, so deep nesting cannot overflow
+//! the stack. Text that is known to be valid can then be tokenized without a grammar.
 
 use std::borrow::Cow;
 
@@ -10,25 +10,25 @@ use serde_json::value::RawValue;
 
 use super::DecodeError;
 
-/// How many arrays and objects may stand inside one another: more than any document has, and few
-/// enough for a receiver that takes a step of its stack for each.
+/// Maximum nesting depth of arrays and objects. Deeper than any real document, but shallow enough
+/// for a receiver with a recursive parser.
 pub const MAX_DEPTH: usize = 1000;
 
-/// What JSON calls white space.
+/// Characters that JSON treats as whitespace.
 const WHITESPACE: [char; 4] = [' ', '\t', '\n', '\r'];
 
-/// The text without white space around it.
+/// Strips leading and trailing JSON whitespace.
 pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(WHITESPACE)
 }
 
-/// Fails unless `text` is one JSON value, not too deep.
+/// Checks that `text` is a single JSON value within the depth limit.
 pub(super) fn validate(text: &str) -> Result<(), DecodeError> {
     serde_json::from_str::<IgnoredAny>(text).map_err(|_| DecodeError::Json)?;
     check_depth(text)
 }
 
-/// The items of an array, as they were written. `not_an_array` is the error for any other value.
+/// Splits a JSON array into its unparsed items. Returns `not_an_array` for any other valid value.
 pub(super) fn array_items(
     text: &str,
     not_an_array: DecodeError,
@@ -39,7 +39,7 @@ pub(super) fn array_items(
     }
 }
 
-/// What a valid string says, without its quotes and escapes; none if that is no Unicode text.
+/// Unescapes a valid JSON string literal. Returns `None` if it is not valid Unicode.
 pub(super) fn unquote(quoted: &str) -> Option<Cow<'_, str>> {
     if quoted.contains('\\') {
         return serde_json::from_str(quoted).ok().map(Cow::Owned);
@@ -50,7 +50,7 @@ pub(super) fn unquote(quoted: &str) -> Option<Cow<'_, str>> {
         .map(Cow::Borrowed)
 }
 
-/// `text` as a JSON string.
+/// Encodes `text` as a JSON string literal.
 pub(super) fn quote(text: &str) -> String {
     serde_json::to_string(text).expect("text always serializes")
 }
@@ -70,24 +70,24 @@ fn check_depth(valid: &str) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// A piece of valid JSON.
+/// A token of valid JSON.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Token<'a> {
     /// The beginning of an object or an array.
     Open(Container),
     /// The end of the innermost object or array.
     Close,
-    /// A string with its quotes, key or value.
+    /// A string, including its quotes. May be a key or a value.
     Text(&'a str),
     /// A number, `true`, `false` or `null`.
     Scalar(&'a str),
-    /// Between two items.
+    /// The separator between two items.
     Comma,
-    /// Between key and value.
+    /// The separator between a key and its value.
     Colon,
 }
 
-/// What holds other values.
+/// The kind of a JSON container.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Container {
     /// `{}`
@@ -96,7 +96,8 @@ pub(super) enum Container {
     Array,
 }
 
-/// The tokens of valid JSON in order. Of anything else: some tokens, but never a panic.
+/// Iterator over the tokens of valid JSON. On invalid input it yields arbitrary tokens, but never
+/// panics.
 pub(super) struct Tokens<'a> {
     rest: &'a str,
 }
@@ -106,7 +107,7 @@ impl<'a> Tokens<'a> {
         Self { rest: valid }
     }
 
-    /// What follows the last token.
+    /// Returns the input after the last token yielded.
     pub(super) fn rest(&self) -> &'a str {
         self.rest
     }
@@ -137,7 +138,7 @@ impl<'a> Iterator for Tokens<'a> {
     }
 }
 
-/// The length of the string that `text` begins with, quotes included.
+/// Returns the length of the string literal at the start of `text`, including quotes.
 fn string_len(text: &str) -> usize {
     let mut escaped = false;
     for (at, byte) in text.bytes().enumerate().skip(1) {
@@ -151,7 +152,7 @@ fn string_len(text: &str) -> usize {
     text.len()
 }
 
-/// The length of the number or word that `text` begins with.
+/// Returns the length of the number or keyword at the start of `text`.
 fn scalar_len(text: &str) -> usize {
     text.find([',', ':', ']', '}', '[', '{', '"', ' ', '\t', '\n', '\r'])
         .unwrap_or(text.len())
@@ -277,7 +278,8 @@ mod tests {
             prop_assert_eq!(read, written);
         }
 
-        /// Most texts one edit away from JSON are not JSON, but some are.
+        /// Compares with a full parse on text that is one edit away from JSON, and thus usually
+        /// invalid.
         #[test]
         fn agrees_with_a_full_parse(
             value in arbitrary::json(),

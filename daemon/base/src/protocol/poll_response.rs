@@ -1,4 +1,4 @@
-//! What a polling client is answered, before it is HTTP.
+//! Responses to long-polling requests, independent of the HTTP server.
 
 use std::time::Duration;
 
@@ -6,31 +6,33 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-/// The answer to a poll.
+/// Response to a poll (GET).
 #[derive(Debug)]
 pub enum PollResponse {
-    /// An encoded payload, and the answer to a POST that it must not overtake, if there is one.
+    /// An encoded payload, and the signal of a POST response that must be written first, if any.
     Packets(Bytes, Option<PostWrittenRx>),
-    /// There is nothing to poll.
+    /// The poll was rejected.
     Rejected(Rejection),
 }
 
-/// The answer to packets sent by POST.
+/// Response to packets sent by POST.
 #[derive(Debug)]
 pub enum PostResponse {
-    /// All were handled. The HTTP server drops the text once it is written.
+    /// All packets were handled. The HTTP server drops this body once it has been written.
     Ok(Bytes),
-    /// There is nobody to handle them, or they could not be read.
+    /// The connection is unknown, or the packets could not be decoded.
     Rejected(Rejection),
 }
 
-/// Ends when the answer to a POST is written.
+/// Resolves when the response to a POST has been written.
 pub type PostWrittenRx = oneshot::Receiver<()>;
 
 impl PostResponse {
-    /// Says that all were handled. Until that is written, the client sends nothing else, and drops
-    /// what it may drop: it should not hear of anything before. If a peer carries both, only the order in
-    /// which they leave this node is sure.
+    /// Creates a success response, and a signal that resolves once it has been written.
+    ///
+    /// Until the client sees this response it sends nothing else and drops volatile packets, so a
+    /// poll response should not overtake it. If a peer proxies both, only the order in which they
+    /// leave this node is guaranteed.
     pub fn ok() -> (Self, PostWrittenRx) {
         let (written_tx, written_rx) = oneshot::channel();
         (Self::Ok(Bytes::from_owner(OkBody(written_tx))), written_rx)
@@ -45,32 +47,32 @@ impl AsRef<[u8]> for OkBody {
     }
 }
 
-/// Why a request is refused, in Engine.IO's terms or ours.
+/// Reason for rejecting a request: an Engine.IO error, or one specific to Tidings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rejection {
-    /// No such transport, or it is not offered.
+    /// The transport is unknown or disabled.
     UnknownTransport,
-    /// There is no such connection.
+    /// No connection has this `sid`.
     UnknownSid,
-    /// A connection is opened by GET.
+    /// A handshake used a method other than GET.
     BadMethod,
-    /// The request does not fit its connection or its transport.
+    /// The request does not match its connection or transport.
     BadRequest,
-    /// The page may not connect.
+    /// The request's origin is not allowed.
     Forbidden,
-    /// Another protocol than Engine.IO 4.
+    /// The protocol version is not Engine.IO 4.
     BadVersion,
-    /// A poll while another one waits.
+    /// Another poll of this connection is already pending.
     Overlap,
-    /// Packets that cannot be read.
+    /// The packets could not be decoded.
     Malformed,
-    /// More than one request may bring.
+    /// The body exceeds the payload limit.
     TooLarge,
-    /// Too many handshakes from the address.
+    /// Too many handshakes from this address. Holds the time until the client may retry.
     RateLimited(Duration),
-    /// The node is full or cannot serve now.
+    /// The node is full or temporarily unable to serve.
     Unavailable,
-    /// The node drains.
+    /// The node is draining.
     ShuttingDown,
 }
 

@@ -1,4 +1,4 @@
-//! What carries a connection, and why it ends: the name for handlers, the close code for the client.
+//! Transports, and disconnect reasons with their names and WebSocket close codes.
 
 /// The transport that carries a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -11,7 +11,7 @@ pub enum Transport {
 }
 
 impl Transport {
-    /// The name that the protocol uses.
+    /// Returns the transport's name in the Engine.IO protocol.
     pub fn name(self) -> &'static str {
         match self {
             Transport::Polling => "polling",
@@ -21,42 +21,42 @@ impl Transport {
 }
 
 crate::named! {
-    /// Why a connection or a socket ended, in Socket.IO's words where it has one.
+    /// Reason why a connection or socket ended. Uses Socket.IO's name where one exists.
     pub enum Reason {
         /// The client or the network closed the transport.
         TransportClose = "transport close",
-        /// The transport broke its rules.
+        /// The transport violated its protocol.
         TransportError = "transport error",
-        /// No pong came in time.
+        /// The client did not reply to a ping in time.
         PingTimeout = "ping timeout",
-        /// A packet could not be read.
+        /// A packet could not be decoded.
         ParseError = "parse error",
-        /// No namespace was joined in time.
+        /// The client did not join a namespace in time.
         ConnectTimeout = "connect timeout",
         /// The client left the namespace.
         ClientDisconnect = "client namespace disconnect",
-        /// The server put the client out of the namespace.
+        /// The server removed the client from the namespace.
         ServerDisconnect = "server namespace disconnect",
         /// The server closed the connection.
         ForcedClose = "forced close",
-        /// The node drains.
+        /// The node is draining.
         ShuttingDown = "server shutting down",
-        /// The client reads more slowly than it is sent to.
+        /// The client does not keep up with the data sent to it.
         SlowReader = "slow reader",
-        /// Too many connections from the address.
+        /// The client's address opened too many connections.
         RateLimited = "rate limited",
-        /// Something that the node needs did not answer.
+        /// A dependency of the node did not respond.
         Unavailable = "unavailable",
-        /// A newer connection took this one's place.
+        /// A newer connection replaced this one.
         Replaced = "replaced",
     }
 
-    /// Socket.IO's name of the reason, or ours where it has none.
+    /// Returns Socket.IO's name for the reason, or our own if it has none.
     name
 }
 
 impl Reason {
-    /// The WebSocket close code and reason that tell the client.
+    /// Returns the WebSocket close code and reason to send to the client.
     pub fn close_code(self) -> (u16, &'static str) {
         match self {
             Reason::ShuttingDown => (1013, "shutting_down"),
@@ -72,12 +72,13 @@ impl Reason {
         }
     }
 
-    /// Whether the client is to come again, here or at another node.
+    /// Returns whether the failure is temporary, so the client should reconnect to this or another
+    /// node.
     pub fn is_transient(self) -> bool {
         self.close_code().0 == 1013
     }
 
-    /// Whether a client that comes back may be given what it missed.
+    /// Returns whether a reconnecting client may recover the events that it missed.
     pub fn is_recoverable(self) -> bool {
         !matches!(self, Reason::ClientDisconnect | Reason::ServerDisconnect)
     }

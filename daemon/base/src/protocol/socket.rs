@@ -1,22 +1,22 @@
-//! Socket.IO 5: what the text of an Engine.IO message means.
+//! Socket.IO 5 packets, which are carried in Engine.IO messages.
 //!
-//! <https://github.com/socketio/socket.io-protocol>:
-//! `<type>[<attachments>-][<namespace>,][<id>][<JSON>]`. The rules of the reference, socket.io-parser
-//! 4.2.7, hold with these differences, all to the strict side and none within reach of a
+//! The format is `<type>[<attachments>-][<namespace>,][<id>][<JSON>]`; see
+//! <https://github.com/socketio/socket.io-protocol>. Decoding follows the reference
+//! implementation, socket.io-parser 4.2.7, but is stricter in these ways, none of which affects a
 //! well-behaved client:
 //!
-//! - Attachment counts and ids are plain digits. The reference takes whatever JavaScript converts
-//!   to a number: `51e0-` as a count, a space as the id 0.
-//! - Ids end at [`MAX_ID`]; the reference would answer a rounded one.
-//! - EVENT and ACK must have their payload, as the specification demands; the reference takes
-//!   `2` alone and drops it later. ACK must have an id.
-//! - CONNECT_ERROR from a client is an error here, there one layer up.
-//! - Namespaces hold no control characters, so that echoing one cannot split a poll body.
-//! - Nesting ends at [`MAX_DEPTH`](super::MAX_DEPTH).
+//! - Attachment counts and ids must be plain digits. The reference accepts anything that
+//!   JavaScript converts to a number: `51e0-` as a count, or a space as the id 0.
+//! - Ids are limited to [`MAX_ACK_ID`]. The reference would reply with a rounded id.
+//! - EVENT and ACK must have a payload, as the specification requires. The reference accepts a bare
+//!   `2` and drops it later. ACK must have an id.
+//! - CONNECT_ERROR from a client is a decode error. The reference rejects it one layer up.
+//! - Namespaces must not contain control characters, so echoing one cannot split a polling payload.
+//! - Nesting is limited to [`MAX_DEPTH`](super::MAX_DEPTH).
 //!
-//! A `?` in a namespace is part of its name, as in the reference: only Engine.IO 3 cut a query
-//! off there. A lone surrogate (`"\ud800"`), which JavaScript clients do send, passes in
-//! arguments, but an event's name must be Unicode.
+//! A `?` in a namespace is part of its name, as in the reference; only Engine.IO 3 treated it as
+//! the start of a query. A lone surrogate (`"\ud800"`), which JavaScript clients do send, is
+//! accepted in arguments, but an event name must be valid Unicode.
 
 mod decode;
 mod encode;
@@ -30,13 +30,13 @@ pub use encode::{
 pub use event::{Event, args, event};
 pub use placeholder::{check_placeholders, replace_placeholders};
 
-/// The most attachments that one packet may announce; the reference's default.
+/// Maximum number of attachments in one packet. Matches the reference implementation's default.
 pub const MAX_ATTACHMENTS: usize = 10;
 
-/// The largest acknowledgement id: beyond it JavaScript numbers skip integers.
+/// Largest acknowledgement id: JavaScript's `Number.MAX_SAFE_INTEGER`.
 pub const MAX_ACK_ID: u64 = (1 << 53) - 1;
 
-/// Event names that mean something to the client libraries themselves.
+/// Event names that the client libraries reserve for themselves.
 pub const RESERVED_NAMES: [&str; 6] = [
     "connect",
     "connect_error",

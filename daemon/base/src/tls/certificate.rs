@@ -1,20 +1,20 @@
-//! The certificate that clients are shown, for as long as the node lives.
+//! The node's current TLS certificate, which is replaced on renewal.
 
 use super::{CertificateMetrics, ServerCert};
 use crate::{clock::now_ms, reloadable::Reloadable};
 
-/// What clients are shown, if the node speaks TLS, and what operators see of it.
+/// The node's current server certificate and its metrics.
 pub struct Certificate {
-    /// What clients are shown; none if they do not speak TLS here.
+    /// Certificate presented to clients. `None` if TLS is disabled.
     pub current: Option<Reloadable<ServerCert>>,
-    /// What operators see of it.
+    /// Counters of renewals and failures.
     pub metrics: CertificateMetrics,
-    /// Whether one is on its way, so that there may be none yet.
+    /// Whether the certificate comes from a CA, and so may not have been issued yet.
     is_pending: bool,
 }
 
 impl Certificate {
-    /// What is shown from the start.
+    /// Creates the holder with the certificate available at startup.
     pub fn new(current: Option<ServerCert>, is_pending: bool) -> Self {
         let metrics = CertificateMetrics::default();
         if current.as_ref().is_some_and(|it| it.validity.is_some()) {
@@ -27,7 +27,7 @@ impl Certificate {
         }
     }
 
-    /// Shows another one to the clients that come from here on.
+    /// Installs a renewed certificate for all new connections.
     pub fn install(&self, renewed: ServerCert) {
         if let Some(current) = &self.current {
             self.metrics.record_renewal();
@@ -36,7 +36,7 @@ impl Certificate {
         }
     }
 
-    /// Tells the log that clients will refuse what they are shown, or are shown nothing.
+    /// Logs a warning if there is no currently valid certificate.
     pub fn warn_if_invalid(&self) {
         if self.is_missing_or_invalid() {
             tracing::warn!(
@@ -45,7 +45,7 @@ impl Certificate {
         }
     }
 
-    /// Whether the node speaks TLS and has no certificate that is valid now.
+    /// Returns whether TLS is enabled but no certificate is currently valid.
     pub fn is_missing_or_invalid(&self) -> bool {
         let now = (now_ms() / 1000) as i64;
         self.current

@@ -1,4 +1,4 @@
-//! Channels that contradict each other: offered nowhere, open where others are private, of two classes.
+//! Cross-channel validation: unknown namespaces, exposed per-user rooms and conflicting classes.
 
 use super::quoted;
 use crate::{
@@ -29,7 +29,8 @@ fn check_namespace_exists(config: &Config, name: &str, channel: &Channel, proble
     }
 }
 
-/// A room without `{user}` must not be able to be a room with it: anyone could join there.
+/// Rejects a template without `{user}` that overlaps a per-user one, because any client could then
+/// join another user's room.
 fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems: &mut Problems) {
     let user_room = RoomTemplate::parse(&format!("user:{{{USER_VARIABLE}}}"));
     let user_room = user_room.expect("the template of users' own rooms is legal");
@@ -58,7 +59,7 @@ fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems:
     }
 }
 
-/// A room has one class, so rooms of channels that differ in it must differ too.
+/// Rejects overlapping rooms in channels with different delivery settings: a room has one class.
 fn check_consistent_class(
     name: &str,
     channel: &Channel,

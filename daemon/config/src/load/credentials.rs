@@ -1,5 +1,7 @@
-//! Credentials of systemd (`systemd.exec(5)`, `LoadCredential=`): files named as the settings they
-//! are for, in a folder that only the service can read.
+//! Settings from systemd credentials (`LoadCredential=` in `systemd.exec(5)`).
+//!
+//! Each credential is a file named after its setting, in a directory that only the service can
+//! read.
 
 use std::path::Path;
 
@@ -10,21 +12,21 @@ use super::super::keys::SECTIONS;
 use super::super::problem::Problem;
 use super::{Loader, Location, RawSetting, Source, assign};
 
-/// Names the folder.
+/// Environment variable in which systemd passes the credentials directory.
 pub(super) const CREDENTIALS_DIR_VAR: &str = "CREDENTIALS_DIRECTORY";
 
-/// How a file becomes a value.
+/// Conversion from a credential file to a setting's value.
 #[derive(Clone, Copy)]
 enum CredentialFormat {
-    /// The setting names a file: this one.
+    /// The value is the file's path.
     Path,
-    /// The setting is its text, without the last line's end.
+    /// The value is the file's contents without the trailing newline.
     Text,
-    /// The setting is a list, one item a line.
+    /// The value is a list with one item per line.
     Lines,
 }
 
-/// The settings that a credential can set. Others in the folder are somebody else's.
+/// Settings that can come from a credential. Other files in the directory are ignored.
 const CREDENTIAL_SETTINGS: [(&str, &str, CredentialFormat); 8] = [
     ("tls", "cert", CredentialFormat::Path),
     ("tls", "key", CredentialFormat::Path),
@@ -37,7 +39,7 @@ const CREDENTIAL_SETTINGS: [(&str, &str, CredentialFormat); 8] = [
 ];
 
 impl Loader {
-    /// Applies the credentials in a folder.
+    /// Applies the credentials found in `dir`.
     pub(super) fn apply_credentials(&mut self, dir: &Path) {
         for (section, key, read_as) in CREDENTIAL_SETTINGS {
             let name = format!("{section}.{key}");
@@ -89,7 +91,10 @@ impl Loader {
     }
 }
 
-/// The secrets that sign cookies. What an earlier release signed with a byte-order mark stays valid.
+/// Parses cookie secrets, one per line.
+///
+/// An earlier release treated a byte-order mark as part of the first secret, so that variant is
+/// appended to keep its cookies valid.
 fn lines(file: &SecretFile) -> Value {
     let lines = file.text.split(['\r', '\n']).map(str::trim);
     let mut lines: Vec<String> = lines

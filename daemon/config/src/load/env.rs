@@ -1,4 +1,5 @@
-//! The environment: `TIDINGS_SECTION__KEY`, and a few names that others already set.
+//! Settings from environment variables: `TIDINGS_SECTION__KEY`, plus conventional ones such as
+//! `CLUSTER_PORT`.
 
 use tidings_base::shell_syntax::{self, Finding};
 
@@ -10,20 +11,20 @@ use super::raw_values::{self, Artifact};
 use super::service_links::is_service_link;
 use super::{Loader, Location, RawSetting, Source, assign};
 
-/// Names the configuration file when the command line does not.
+/// Environment variable with the path of the configuration file, used if `--config` is absent.
 pub const CONFIG_FILE_VAR: &str = "TIDINGS_CONFIG";
 
-/// Says where a node is to applications, which may share an environment with it.
+/// Variable that applications use to find a node. Ignored, as they may share its environment.
 const CLIENT_URL_VAR: &str = "TIDINGS_URL";
 
-/// What the names of all other variables of ours start with.
+/// Prefix of all other Tidings variables.
 const ENV_PREFIX: &str = "TIDINGS_";
 
-/// What those of channels start with.
+/// Prefix of variables that configure channels.
 pub(super) const CHANNELS_ENV_PREFIX: &str = "TIDINGS_CHANNELS__";
 
 impl Loader {
-    /// Applies one variable of the environment, if it is meant for us.
+    /// Applies one environment variable, ignoring those that are not settings.
     pub(super) fn apply_env_var(&mut self, name: &str, value: &str) {
         if let Some(name) = name.strip_prefix('\u{feff}') {
             let message = "its file begins with a byte-order mark, which was left out";
@@ -51,7 +52,7 @@ impl Loader {
         }
         let value = match name {
             "SESSION_SECRET" => value,
-            // No header can carry the end of a line.
+            // An HTTP header cannot contain a newline, so it cannot be part of the secret.
             _ if is_shared_secret(name) => value.trim_end_matches(['\r', '\n']),
             _ => raw_values::normalize(value),
         };
@@ -74,7 +75,8 @@ impl Loader {
         }
     }
 
-    /// A setting by its path, such as `listen__public` or `channels__watchlist__interval`.
+    /// Applies a setting given by its path, such as `listen__public` or
+    /// `channels__watchlist__interval`.
     fn path(&mut self, variable: &str, setting_path: &str, value: &str) {
         let steps: Vec<_> = setting_path.split("__").collect();
         match steps[..] {
@@ -125,7 +127,8 @@ impl Loader {
         }
     }
 
-    /// Changes one key of a channel, or of what it has; unlike a table in the file, it keeps the rest.
+    /// Overrides one key of a channel. Unlike `[channels]` in the file, this keeps the other
+    /// settings.
     fn apply_env_channel_setting(
         &mut self,
         variable: &str,
@@ -192,7 +195,7 @@ impl Loader {
         }
     }
 
-    /// The channel that is meant: names of variables know neither lower case nor hyphens.
+    /// Maps a name from an environment variable, which has no case or hyphens, to a channel name.
     fn resolve_channel_name(&mut self, lowered: &str, variable: &str) -> String {
         let same = |name: &&String| name.to_ascii_lowercase().replace('-', "_") == lowered;
         if let Some(name) = self.channels.keys().find(same) {
@@ -218,11 +221,11 @@ impl Loader {
         if let Some(Finding::Reject(message) | Finding::Warn(message)) =
             shell_syntax::check_secret(value, "write the value itself")
         {
-            // The application has the same, so its cookies would not count without it.
+            // Only a warning: the application signs its cookies with the same literal value.
             self.problems.warn(format!("SESSION_SECRET: {message}"));
         }
         let mut read = Vec::new();
-        // The application may have the same text from another reader of the same file.
+        // Also accept the normalized value: the application's `.env` parser may have stripped it.
         if let Ok(Some(secret)) =
             (value_type::OPTIONAL_SECRET.read)(RawSetting::Env(raw_values::normalize(value)))
         {
@@ -277,7 +280,7 @@ fn env_source(variable: &str) -> Source {
     Source::Env(variable.to_owned())
 }
 
-/// Whether others prove who they are by the same text, byte for byte.
+/// Returns whether the variable holds a secret that must match another program's byte for byte.
 fn is_shared_secret(name: &str) -> bool {
     [
         "TIDINGS_API_KEY",
@@ -288,7 +291,7 @@ fn is_shared_secret(name: &str) -> bool {
     .contains(&name)
 }
 
-/// Platforms set `DATABASE_URL` for databases of every kind.
+/// Returns whether `url` is a MongoDB URL. Platforms set `DATABASE_URL` for any kind of database.
 fn is_mongodb_url(url: &str) -> bool {
     url.starts_with("mongodb://") || url.starts_with("mongodb+srv://")
 }

@@ -1,4 +1,4 @@
-//! The TOML file: sections, namespaces, channels.
+//! Settings from the TOML file.
 
 use toml::{Table, Value};
 
@@ -10,7 +10,7 @@ use super::super::{Hook, Namespace, Snapshot, Stored, Stream, problem};
 use super::{Loader, Location, RawSetting, Source, assign};
 
 impl Loader {
-    /// Applies all that the file says.
+    /// Applies every table of the parsed file.
     pub(super) fn apply_file(&mut self, table: &Table) {
         for (name, value) in table {
             match name.as_str() {
@@ -85,7 +85,7 @@ impl Loader {
         self.config.hooks.extend(hooks);
     }
 
-    /// Tables of which there may be any number, each with the same keys.
+    /// Parses an array of tables that all have the same keys.
     fn parse_table_array<T: Default>(
         &mut self,
         section: &str,
@@ -109,7 +109,7 @@ impl Loader {
         items.iter().map(read).collect()
     }
 
-    /// Reads what a table says of something that has these keys.
+    /// Applies each entry of `table` to `target`.
     fn keys<T>(&mut self, target: &mut T, keys: &[ConfigKey<T>], path: &str, table: &Value) {
         for (key, value) in self.table(path, table).into_iter().flatten() {
             let raw = RawSetting::File(value);
@@ -123,7 +123,7 @@ impl Loader {
         }
     }
 
-    /// Channels in the file replace the profile as a whole.
+    /// Replaces all built-in channels with those in the file.
     fn apply_channels(&mut self, value: &Value) {
         let Some(table) = self.table("channels", value) else {
             return;

@@ -1,21 +1,21 @@
-//! PURE: values as `.env` files and secrets of containers hand them over.
+//! PURE: detects and strips artifacts that `.env` files and secret mounts leave in values.
 //!
-//! `docker run --env-file` keeps quotes, systemd a comment at the end of a line, `source` the `\r` of
-//! a file from Windows, and a Kubernetes secret made with `echo` its newline.
+//! `docker run --env-file` keeps quotes, systemd keeps a trailing comment, `source` keeps the `\r`
+//! of a Windows file, and a Kubernetes secret created with `echo` keeps its newline.
 
-/// What a value brought along that its author hardly meant.
+/// Part of a raw value that was probably not intended to belong to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Artifact {
-    /// It stands in quotes.
+    /// The value is enclosed in quotes.
     Quotes,
-    /// It ends in the end of a line.
+    /// The value ends in `\r` or `\n`.
     TrailingNewline,
-    /// Something like a comment stands behind it.
+    /// The value appears to end in a comment.
     TrailingComment,
 }
 
 impl Artifact {
-    /// What of a value looks odd, if anything.
+    /// Returns the first artifact found in `value`, if any.
     pub(super) fn detect(value: &str) -> Option<Self> {
         if unquoted(value.trim()).is_some() {
             Some(Self::Quotes)
@@ -28,7 +28,7 @@ impl Artifact {
         }
     }
 
-    /// How it is said.
+    /// Returns a phrase that follows the variable's name in a warning.
     pub(super) fn description(self) -> &'static str {
         match self {
             Self::Quotes => "stands in quotes",
@@ -38,8 +38,8 @@ impl Artifact {
     }
 }
 
-/// The value without quotes around it and without the end of a line. What looks like a comment may be
-/// part of it, and stays.
+/// Strips enclosing quotes and whitespace. An apparent comment is kept, as it may be part of the
+/// value.
 pub(super) fn normalize(value: &str) -> &str {
     let value = value.trim();
     unquoted(value).unwrap_or(value)
@@ -48,7 +48,7 @@ pub(super) fn normalize(value: &str) -> &str {
 fn unquoted(value: &str) -> Option<&str> {
     let within = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
     let inner = within('"').or_else(|| within('\''))?;
-    // `"a", "b"` is a list.
+    // `"a", "b"` is a list, not one quoted string.
     let quote = value.chars().next()?;
     (!inner.contains(quote)).then_some(inner)
 }

@@ -1,4 +1,4 @@
-//! Secrets that stand in files of their own, as container platforms mount them.
+//! Secrets read from separate files (`*_file` settings), such as container secret mounts.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::super::value_type::{self, ValueType};
 use super::super::{Config, Secret};
 use super::RawSetting;
 
-/// Reads the files that settings name, each in the place of the setting that it stands for.
+/// Reads each configured `*_file` into the corresponding secret setting.
 pub(super) fn read_secret_files(config: &mut Config, problems: &mut Problems) {
     let mongodb = &mut config.mongodb;
     let (key, file) = ("mongodb.uri", mongodb.uri_file.as_deref());
@@ -38,7 +38,7 @@ pub(super) fn read_secret_files(config: &mut Config, problems: &mut Problems) {
     }
 }
 
-/// Reads the file that `<key>_file` names, if it does.
+/// Reads the file named by `<key>_file`, if that is set, into `secret`.
 fn read_secret_file(
     key: &str,
     file: Option<&Path>,

@@ -1,11 +1,11 @@
-//! PURE: variables in which Kubernetes and Docker describe a service named `tidings` or `tidings-…`.
+//! PURE: recognizes variables that Kubernetes and Docker inject for a service named `tidings*`.
 
-/// Whether a variable has a form that Kubernetes gives to services, or Docker to linked containers.
+/// Returns whether a variable is a Kubernetes service link or a Docker container link.
 pub(super) fn is_service_link(name: &str, value: &str) -> bool {
     let Some(rest) = name.strip_prefix("TIDINGS_") else {
         return false;
     };
-    // Docker passes on the linked container's own variables, which may be settings.
+    // Docker re-exports the linked container's own variables, which may look like settings.
     let (head, is_setting) = rest
         .split_once("__")
         .map_or((rest, false), |it| (it.0, true));
@@ -14,7 +14,7 @@ pub(super) fn is_service_link(name: &str, value: &str) -> bool {
     }
     let words: Vec<&str> = rest.split('_').collect();
     let is_port = |text: &str| text.parse::<u16>().is_ok();
-    // The service's name may have any number of words, so each suffix is tried.
+    // The service name may have any number of words, so try every suffix.
     (0..words.len()).any(|at| match words[at..] {
         ["SERVICE" | "PORT", _, ..] if at == 0 => true,
         ["SERVICE", "HOST"] => true,
@@ -32,8 +32,8 @@ pub(super) fn is_service_link(name: &str, value: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// The forms are those of Kubernetes' "Service" page (Discovering services), and of `ToEnv` in
-    /// moby's `daemon/links/links.go`.
+    /// Formats from the Kubernetes "Service" page (Discovering services) and from `ToEnv` in moby's
+    /// `daemon/links/links.go`.
     #[test]
     fn variables_of_any_service_are_recognized() {
         for service in [

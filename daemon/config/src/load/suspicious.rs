@@ -1,4 +1,4 @@
-//! Values that their authors hardly meant as they are written: shell syntax, and quotes in secrets.
+//! Detects likely mistakes in values: unexpanded shell syntax, and quotes in secrets.
 
 use tidings_base::secret;
 use tidings_base::shell_syntax::{self, Finding};
@@ -6,7 +6,7 @@ use tidings_base::shell_syntax::{self, Finding};
 use super::super::keys::{ConfigKey, SECTIONS};
 use super::{Location, Problems, RawSetting, Source};
 
-/// Adds warnings about a value. Returns why it is refused, if it is.
+/// Adds warnings about a suspicious value. Returns an error message if it must be rejected.
 pub(super) fn check<T>(
     key: &ConfigKey<T>,
     location: &Location<'_>,
@@ -37,9 +37,9 @@ pub(super) fn check<T>(
             true => shell_syntax::check_secret(&text, &advice).or_else(in_path),
             false => in_path().or_else(|| shell_syntax::check_text(&text, &advice)),
         };
-        // Variables have their own warnings, which say what was left out.
+        // Environment variables get their own warnings in `apply_env_var`.
         let is_checked = key.secret && !is_path && !matches!(location.source, Source::Env(_));
-        // A credential's mark has been reported.
+        // A credential's byte-order mark has already been reported.
         let is_checked =
             is_checked && (location.source == Source::File || !text.starts_with('\u{feff}'));
         let warning = match finding {

@@ -1,4 +1,4 @@
-//! What the loader makes of files and environments, legal and not.
+//! Tests of loading valid and invalid files and environments.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -262,7 +262,7 @@ fn environment_overrides_single_channel_keys() {
     );
 }
 
-/// Problems begin as the setting stands in the file.
+/// Each message starts with the setting as written, so it doubles as the test input.
 #[test]
 fn reports_invalid_values() {
     for expected in [
@@ -304,7 +304,7 @@ fn reports_invalid_values() {
     }
 }
 
-/// Each file with the one problem that it must show.
+/// Each input must produce exactly the given problem.
 #[test]
 fn reports_errors_in_file() {
     for (text, expected) in [
@@ -518,7 +518,8 @@ fn reports_all_problems_at_once() {
         .iter()
         .filter_map(|line| line.split([' ', ':']).next())
         .collect();
-    // The default of listen.public would collide with listen.private, which is no news.
+    // `listen.public` falls back to its default, whose collision with `listen.private` is not
+    // reported.
     assert_eq!(
         keys,
         [
@@ -545,7 +546,7 @@ fn missing_file_error_includes_path() {
     assert!(error.to_string().contains("/nowhere/else.toml"), "{error}");
 }
 
-/// A value of each type that TOML has, none of them right for many keys.
+/// Values of every TOML type, each invalid for most keys.
 const EDGE_CASE_VALUES: [&str; 12] = [
     "\"\"",
     "\"-1\"",
@@ -733,8 +734,8 @@ fn acme_requires_domains_and_terms_and_excludes_tls() {
     assert_eq!(problems(&both, &[]), [expected]);
 }
 
-/// RFC 8555 (section 7.3.4) does not say how a CA hands the key over: some do with padding, some in the
-/// other alphabet, and it comes with the white space of where it was copied.
+/// RFC 8555 (section 7.3.4) does not specify how a CA encodes the key. Some use padding or the
+/// standard alphabet, and copying may add whitespace.
 #[test]
 fn eab_key_accepts_any_base64_variant() {
     let bound = |key: &str| {
@@ -749,7 +750,7 @@ fn eab_key_accepts_any_base64_variant() {
         "__79_Pv6-fj39vX08_Lx8O_u7Q==",
         "//79/Pv6+fj39vX08/Lx8O/u7Q==",
         " //79/Pv6+fj39vX08/Lx8O/u7Q\n",
-        // Its last letter has bits that stand for nothing.
+        // The last character has non-zero trailing bits.
         "__79_Pv6-fj39vX08_Lx8O_u7R",
     ] {
         let config = load(&bound(key), &[]).unwrap();
@@ -768,8 +769,8 @@ fn eab_key_accepts_any_base64_variant() {
     }
 }
 
-/// `docker run --env-file` keeps quotes, systemd a comment behind a value, `source` the `\r` of a file
-/// from Windows, and a secret made with `echo` has its newline.
+/// `docker run --env-file` keeps quotes, systemd keeps a trailing comment, `source` keeps the `\r`
+/// of a Windows file, and a secret created with `echo` keeps its newline.
 #[test]
 fn env_file_artifacts_are_handled_with_a_warning() {
     let key = "0123456789abcdef";
@@ -802,11 +803,11 @@ fn env_file_artifacts_are_handled_with_a_warning() {
             Some(key)
         );
     }
-    // Backends may send what stands there, so it counts as it is.
+    // Backends may send the literal value, so it is not stripped.
     for value in [format!("\"{key}\""), format!("{key} # the shop's")] {
         assert_eq!(api_key(read("TIDINGS_API_KEY", &value)), Some(value));
     }
-    // The application may sign with either.
+    // The application may sign with either the raw or the stripped value.
     for value in [format!("\"{key}\""), format!("{key}\r")] {
         let read = secrets(read("SESSION_SECRET", &value));
         assert_eq!(read, [value, key.to_owned()]);
@@ -922,7 +923,7 @@ fn data_dir_is_found_in_invalid_file_but_not_unreadable_one() {
     for (text, expected) in [
         ("node.data_dir = '/its'\nlisten = 1", Some("/its".into())),
         ("listen = 1", default_dir.clone()),
-        // Half edited.
+        // Invalid TOML, as in a file that is being edited.
         ("listen = ", default_dir.clone()),
         (" # node.data_dir = '/its'\nlisten = ", default_dir),
         ("node.data_dir = '/its'\nlisten = ", Some("/its".into())),
@@ -1078,7 +1079,7 @@ fn secret_file_is_stripped_of_bom_and_newline() {
         (&config.auth.api_key, &config.hooks[0].secret),
         (&secret, &secret)
     );
-    // Cookies that an earlier release signed with the mark stay valid.
+    // Cookies that an earlier release signed with the byte-order mark stay valid.
     let signing = [
         Secret::new(SECRET),
         Secret::new(format!("\u{feff}{SECRET}")),

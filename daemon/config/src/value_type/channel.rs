@@ -1,4 +1,4 @@
-//! What channels and events are made of.
+//! Value types for channel, room and event settings.
 
 use toml::Value;
 
@@ -47,7 +47,7 @@ pub(crate) const CHARS: ValueType<CharSet> = ValueType::text(
     },
 );
 
-/// Whether a parameter is upper-cased.
+/// Case conversion of a parameter; `true` means upper-case.
 pub(crate) const CASE: ValueType<bool> = ValueType {
     allowed: "\"keep\" or \"upper\"",
     read: |raw| one_of(raw, &[("keep", false), ("upper", true)]),

@@ -1,4 +1,4 @@
-//! What an application keeps in MongoDB, and where that is.
+//! Value types for MongoDB settings.
 
 use tidings_storage::mongo::parse_uri;
 use tidings_storage::mongo::session::{DocumentIdTemplate, FieldPath};
@@ -14,7 +14,7 @@ use super::{
 const FORBIDDEN_DATABASE_CHARS: [char; 11] =
     ['/', '\\', '.', '"', '$', '*', '<', '>', ':', '|', '?'];
 
-/// A secret that an application chose.
+/// A secret chosen by the application, so no minimum length applies.
 pub(crate) const OPTIONAL_PASSPHRASE: ValueType<Option<Secret>> =
     optional!("a secret, or \"\" for none", |text| Ok(Secret::new(text)));
 

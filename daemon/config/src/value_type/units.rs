@@ -1,11 +1,11 @@
-//! Durations and sizes as people write them.
+//! Parsing and formatting of human-readable durations and sizes.
 
 use std::time::Duration;
 
-/// Far enough for any setting, and near enough to add to a clock.
+/// Ten years: enough for any setting, and small enough to add to a timestamp without overflow.
 const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
-/// Rising, so that the largest that fits is found from the end.
+/// Size units in ascending order; `format_size` searches from the end.
 const SIZE_UNITS: [(&str, usize); 7] = [
     ("B", 1),
     ("kB", 1_000),
@@ -16,15 +16,15 @@ const SIZE_UNITS: [(&str, usize); 7] = [
     ("GiB", 1 << 30),
 ];
 
-/// Reads `25s`, `250ms`, `1h 30m`.
+/// Parses a duration such as `25s`, `250ms` or `1h 30m`.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     let value = humantime::parse_duration(text).ok()?;
-    // Timers here count milliseconds; a smaller part would be dropped unseen.
+    // Timers have millisecond resolution, so a finer part would be dropped silently.
     let is_whole_millis = value.subsec_nanos().is_multiple_of(1_000_000);
     (is_whole_millis && value <= MAX_DURATION).then_some(value)
 }
 
-/// Reads `1MB` (1,000,000) and `1MiB` (1,048,576); a number alone is bytes.
+/// Parses a size such as `1MB` (1,000,000) or `1MiB` (1,048,576). A bare number means bytes.
 pub(crate) fn parse_size(text: &str) -> Option<usize> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (count, unit) = text.split_at(digits);
@@ -36,11 +36,11 @@ pub(crate) fn parse_size(text: &str) -> Option<usize> {
         .iter()
         .find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
     let bytes = count.parse::<usize>().ok()?.checked_mul(*multiplier)?;
-    // TOML has no larger number to show it as.
+    // TOML integers are `i64`, so a larger size could not be written back.
     i64::try_from(bytes).is_ok().then_some(bytes)
 }
 
-/// A duration as people write it: in a large unit if that leaves no remainder.
+/// Formats a duration in a large unit that divides it evenly.
 pub(crate) fn format_duration(value: Duration) -> String {
     let millis = value.as_millis();
     match millis {
@@ -53,7 +53,7 @@ pub(crate) fn format_duration(value: Duration) -> String {
     }
 }
 
-/// A size as this configuration writes it: in the largest unit that leaves no remainder.
+/// Formats a size in the largest unit that divides it evenly. Returns `None` if only bytes do.
 pub(crate) fn format_size(bytes: usize) -> Option<String> {
     let (unit, count) = SIZE_UNITS.iter().rev().find_map(|(unit, multiplier)| {
         (*multiplier > 1 && bytes >= *multiplier && bytes.is_multiple_of(*multiplier))

@@ -1,4 +1,4 @@
-//! Addresses, and what HTTP is made of.
+//! Value types for addresses, URLs and HTTP settings.
 
 use std::net::SocketAddr;
 
@@ -141,7 +141,7 @@ fn is_url_path(path: &str) -> bool {
         && !path.contains(['?', '#', '%', '"', '\\'])
 }
 
-/// A name in DNS (RFC 1123, 2.1), in lower case.
+/// Returns whether `name` is a lower-case DNS name (RFC 1123, 2.1).
 fn is_domain(name: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())

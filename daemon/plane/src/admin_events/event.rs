@@ -1,4 +1,4 @@
-//! PURE: what shards tell while somebody looks, and the events that it becomes.
+//! PURE: admin events from shards, and their conversion to the Admin UI's Socket.IO events.
 
 use std::sync::Arc;
 
@@ -14,51 +14,52 @@ use crate::{
     },
 };
 
-/// Bytes of an event's contents that are shown; of a longer one only its length is.
+/// Maximum payload size that is displayed. For larger payloads, only the size is.
 const MAX_PAYLOAD_BYTES: usize = 4 << 10;
 
-/// The same of an event's name.
+/// Maximum length of the event name displayed for an omitted payload.
 const MAX_NAME_CHARS: usize = 256;
 
-/// Something that has happened on a shard.
+/// A timestamped event on a shard, for the Admin UI.
 #[derive(Debug)]
 pub struct AdminEvent {
-    /// When, Unix milliseconds.
+    /// Time of the event, in Unix milliseconds.
     pub(crate) at_ms: u64,
     pub(crate) kind: AdminEventKind,
 }
 
-/// A socket, by the names of its namespace and its own.
+/// A socket's namespace name and id.
 pub(crate) type SocketName = (Arc<str>, Arc<str>);
 
-/// What has happened. Events come as a JSON array of name and arguments.
+/// The kinds of admin event. Payloads are JSON arrays of event name and arguments.
 #[derive(Debug)]
 pub(crate) enum AdminEventKind {
-    /// A socket is in.
+    /// A socket connected.
     Connected(Box<AdminSocketView>),
-    /// Its connection goes on by another transport.
+    /// A socket's connection changed its transport.
     Upgraded(SocketName, Transport),
-    /// It is gone, and out of these rooms.
+    /// A socket disconnected and left these rooms.
     Disconnected(SocketName, Vec<Arc<str>>, Reason),
-    /// It is in one more room.
+    /// A socket joined a room.
     Joined(SocketName, Arc<str>),
-    /// It is in one room less.
+    /// A socket left a room.
     Left(SocketName, Arc<str>),
-    /// It sent an event.
+    /// A socket sent an event.
     Received(SocketName, String),
-    /// Sockets of a namespace were sent an emit.
+    /// An emit was delivered to these sockets of a namespace.
     Sent(Arc<str>, Vec<Arc<str>>, Arc<Emit>),
-    /// A handler sent a socket an event of its own.
+    /// A handler sent an event directly to a socket.
     SentByHandler(SocketName, String),
 }
 
 impl AdminEvent {
-    /// What the page is told, in order.
+    /// Converts to the Socket.IO events that the Admin UI expects, in order.
     pub fn into_events(self) -> Vec<Event> {
         let at = time(self.at_ms);
         match self.kind {
             AdminEventKind::Connected(socket) => vec![
-                // The reference joins a socket to its own room before it is connected.
+                // The reference server joins a socket to its own room before it reports the
+                // connection.
                 event(
                     "room_joined",
                     &(&socket.namespace, &socket.id, &socket.id, &at),
@@ -71,7 +72,7 @@ impl AdminEvent {
             }
             AdminEventKind::Disconnected((namespace, id), rooms, reason) => {
                 let rooms = rooms.iter().chain([&id]);
-                // The page takes nobody out of a room by itself.
+                // The Admin UI does not remove a disconnected socket from its rooms by itself.
                 let left = rooms.map(|room| event("room_left", &(&namespace, room, &id, &at)));
                 let gone = (&namespace, &id, reason.name(), &at);
                 left.chain([event("socket_disconnected", &gone)]).collect()
@@ -97,18 +98,19 @@ impl AdminEvent {
     }
 }
 
-/// An event with these arguments: a tuple.
+/// Builds an event whose arguments are the elements of the tuple `args`.
 pub fn event(name: &str, args: &impl Serialize) -> Event {
     let args = serde_json::to_string(args).unwrap_or_default();
     Event {
         name: name.to_owned(),
-        // What a client sent is one level deeper in it, and no bound for clients holds any more.
+        // A client's payload is nested one level deeper here, so the limits on client input no
+        // longer hold.
         args: serde_json::from_str(&args).unwrap_or_default(),
         attachments: Vec::new(),
     }
 }
 
-/// The array of an event from a client, as much of it as is shown.
+/// Returns a client's event as a JSON array, with an oversized payload replaced by its size.
 pub(crate) fn truncated_data(data: &str) -> String {
     if data.len() <= MAX_PAYLOAD_BYTES {
         return data.to_owned();
@@ -117,7 +119,7 @@ pub(crate) fn truncated_data(data: &str) -> String {
     omitted_payload(&name.unwrap_or_default(), data.len())
 }
 
-/// The array of an event, as much of it as is shown.
+/// Returns an event as a JSON array, with an oversized payload replaced by its size.
 pub(crate) fn truncated_event(event: &Event) -> String {
     let args = event.args.iter().map(|arg| arg.get().len());
     let len = event.name.len() + args.sum::<usize>();

@@ -1,5 +1,5 @@
-//! PURE: what of a client's handshake is shown. What is not known to be harmless is not: a name
-//! stands, its value does not.
+//! PURE: redacts a client's handshake for display. Names are always shown; values only if they are
+//! on an allowlist.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,17 @@ use percent_encoding::percent_decode_str;
 
 use crate::protocol::frame::truncate_utf8;
 
-/// What stands for a value that is not shown.
+/// Placeholder for a redacted value.
 const REDACTED: &str = "***";
 
-/// The longest value that is shown.
+/// Length at which displayed values are truncated.
 const MAX_VALUE_BYTES: usize = 256;
 
-/// Headers, and parameters of a query, that are shown: nobody's handshake shall hide those of others.
+/// Maximum number of headers or query parameters displayed, so that one client's handshake cannot
+/// crowd out the others.
 const MAX_NAMES: usize = 64;
 
-/// Headers with values that are no secrets.
+/// Headers whose values are not secret.
 const SAFE_HEADERS: [&str; 25] = [
     "accept",
     "accept-encoding",
@@ -45,13 +46,13 @@ const SAFE_HEADERS: [&str; 25] = [
     "x-real-ip",
 ];
 
-/// The same by their beginnings: what browsers say of themselves.
+/// Prefixes of headers in which browsers describe themselves.
 const SAFE_HEADER_PREFIXES: [&str; 2] = ["sec-ch-", "sec-fetch-"];
 
-/// Engine.IO's own parameters, and ours, that are no secrets.
+/// Query parameters of Engine.IO and Tidings whose values are not secret.
 const SAFE_PARAMETERS: [&str; 5] = ["EIO", "transport", "t", "b64", "recovery"];
 
-/// Headers by name; of several with one name the last.
+/// Returns the redacted headers by name. The last of any duplicates wins.
 pub(super) fn headers(headers: &[(String, String)]) -> BTreeMap<&str, String> {
     let redacted = headers.iter().take(MAX_NAMES).map(|(name, value)| {
         let harmless = SAFE_HEADERS.contains(&name.as_str())
@@ -64,7 +65,7 @@ pub(super) fn headers(headers: &[(String, String)]) -> BTreeMap<&str, String> {
     redacted.collect()
 }
 
-/// A path with its query, and the query's parameters.
+/// Returns the redacted URL and its decoded query parameters.
 pub(super) fn url(url: &str) -> (String, BTreeMap<String, String>) {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
     let mut redacted = truncate(path).to_owned();
@@ -86,7 +87,6 @@ pub(super) fn url(url: &str) -> (String, BTreeMap<String, String>) {
     (redacted, parameters)
 }
 
-/// As much as is shown.
 fn truncate(text: &str) -> &str {
     truncate_utf8(text, MAX_VALUE_BYTES)
 }

@@ -1,20 +1,20 @@
-//! PURE: so many things in a second, and some at once.
+//! PURE: a token bucket rate limiter.
 
 use std::time::{Duration, Instant};
 
-/// What may be taken now.
+/// A token bucket that refills at `per_second` up to `burst`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TokenBucket {
     per_second: u32,
-    /// How much it holds when it was left alone.
+    /// Capacity of the bucket.
     burst: u32,
     tokens: u32,
-    /// Until when what flows in has been counted.
+    /// Time up to which refills have been credited.
     refilled_at: Instant,
 }
 
 impl TokenBucket {
-    /// A full one.
+    /// Creates a full bucket.
     pub(crate) fn new(per_second: u32, burst: u32, now: Instant) -> Self {
         Self {
             per_second,
@@ -24,14 +24,14 @@ impl TokenBucket {
         }
     }
 
-    /// Takes one; if it was the last, returns when there is another.
+    /// Takes one token. If the bucket is now empty, returns when the next token is available.
     pub(crate) fn take_one(&mut self, now: Instant) -> Option<Instant> {
         self.take(1, now);
         let next = Duration::from_micros(1_000_000_u64.div_ceil(u64::from(self.per_second)));
         (self.tokens == 0).then(|| self.refilled_at + next)
     }
 
-    /// Takes as many of `wanted` as there are; returns how many.
+    /// Takes up to `requested` tokens and returns the number taken.
     pub(crate) fn take(&mut self, requested: usize, now: Instant) -> usize {
         let since = now.saturating_duration_since(self.refilled_at);
         let more = since.as_micros() * u128::from(self.per_second) / 1_000_000;
@@ -39,7 +39,7 @@ impl TokenBucket {
             let more = u32::try_from(more).unwrap_or(u32::MAX);
             let tokens = self.tokens.saturating_add(more);
             self.tokens = tokens.min(self.burst);
-            // What is less than one is counted the next time.
+            // Carry fractional tokens over to the next call.
             let refill_time = Duration::from_secs_f64(f64::from(more) / f64::from(self.per_second));
             self.refilled_at = if tokens > self.burst {
                 now
@@ -65,7 +65,7 @@ mod tests {
         assert_eq!(bucket.take(1000, at(0)), 150);
         assert_eq!(bucket.take(1, at(9)), 0);
         assert_eq!(bucket.take(5, at(10)), 1);
-        // Each look alone is too early for one more.
+        // Each 1 ms step alone is too short to earn a token.
         let little: usize = (11..=110).map(|ms| bucket.take(1, at(ms))).sum();
         assert_eq!(little, 10);
         assert_eq!(bucket.take(1000, at(100_000)), 150);

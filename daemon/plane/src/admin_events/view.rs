@@ -1,4 +1,4 @@
-//! PURE: a socket as the page shows it.
+//! PURE: a socket as the Admin UI displays it.
 
 use std::{
     sync::Arc,
@@ -12,27 +12,28 @@ use sha2::{Digest, Sha256};
 use super::redact;
 use crate::{handler::Handshake, protocol::reason::Transport};
 
-/// Characters of what stands for a connection.
+/// Length of the hashed connection id.
 const CLIENT_ID_LEN: usize = 12;
 
-/// What a shard knows of a socket that is to be shown.
+/// Snapshot of a socket for the Admin UI.
 #[derive(Clone, Debug)]
 pub struct AdminSocketView {
     pub(crate) id: Arc<str>,
     pub(crate) namespace: Arc<str>,
-    /// The id of its connection, which is secret.
+    /// Engine.IO session id. A secret, displayed only as a hash.
     pub(crate) connection: Arc<str>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) transport: Transport,
-    /// Its rooms beside the one of its own id.
+    /// The socket's rooms, excluding the one named by its id.
     pub(crate) rooms: Vec<Arc<str>>,
     pub(crate) handshake: Arc<Handshake>,
-    /// When its connection was opened, Unix milliseconds.
+    /// When the connection was opened, in Unix milliseconds.
     pub(crate) issued_ms: u64,
 }
 
 impl AdminSocketView {
-    /// The form that the page knows: that of `socket.io`, without CONNECT payload and secrets.
+    /// Serializes in the format of `socket.io`'s Admin UI, without the CONNECT payload or any
+    /// secrets.
     pub fn json(&self) -> Value {
         let handshake = &*self.handshake;
         let headers = handshake.headers.as_deref().unwrap_or_default();
@@ -61,14 +62,14 @@ impl AdminSocketView {
     }
 }
 
-/// The same for all sockets of a connection; its id cannot be had from it.
+/// Derives a public id from a connection id with a one-way hash.
 fn client_id(connection: &str) -> String {
     let mut text = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(connection));
     text.truncate(CLIENT_ID_LEN);
     text
 }
 
-/// A time as JavaScript's `toISOString` writes it.
+/// Formats a time like JavaScript's `toISOString`.
 pub(super) fn time(ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }

@@ -1,10 +1,10 @@
-//! PURE: a room's name in the log: its namespace, NUL, its own name. The slot is that of the name
-//! alone.
+//! PURE: a room's key in the log: namespace, NUL, room name. Only the room name determines the
+//! slot.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tidings_history::slots::Room;
 
-/// Names a room of a namespace.
+/// Builds the log key of a room.
 pub fn key(namespace: &str, room: &str) -> Room {
     let mut key = BytesMut::with_capacity(namespace.len() + 1 + room.len());
     key.put_slice(namespace.as_bytes());
@@ -13,7 +13,7 @@ pub fn key(namespace: &str, room: &str) -> Room {
     key.freeze()
 }
 
-/// Reads what [`key`] wrote: namespace and room.
+/// Splits a [`key`] into namespace and room name.
 pub fn parse(key: &Bytes) -> Option<(&str, &str)> {
     std::str::from_utf8(key).ok()?.split_once('\0')
 }

@@ -1,15 +1,15 @@
-//! How a place in the log of a slot is named.
+//! Positions in the log of a slot.
 
 pub use tidings_history::slots::{EpochId, Position, SlotNo, slot_of, slot_of_tag};
 
-/// How many hash classes rooms fall into; a slot number is one byte.
+/// Number of slots that rooms are hashed into; a slot number is one byte.
 pub const SLOTS: usize = 256;
 
-/// Where one entry is: what the emitter of a recoverable event is given.
+/// The location of a log entry, returned to the emitter of a recoverable event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Offset {
     /// The slot of the entry's room.
     pub slot: SlotNo,
-    /// The entry's place in that slot.
+    /// The entry's position in that slot.
     pub position: Position,
 }

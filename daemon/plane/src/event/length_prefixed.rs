@@ -1,5 +1,6 @@
-//! PURE: parts of what nodes send each other and what the history keeps, each behind its length (32 bits,
-//! big-endian). A list of them stands behind its count. What is read shares the memory that it is read from.
+//! PURE: length-prefixed encoding for messages between nodes and for log entries.
+//!
+//! Lengths and list counts are 32 bits, big-endian. Decoded byte strings share the input's buffer.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -16,18 +17,18 @@ pub(crate) fn put_list<'a>(
     parts.for_each(|part| put(bytes, part));
 }
 
-/// Reads what [`put`] wrote; nothing if it is cut short.
+/// Reads an item written by [`put`]. Returns `None` if it is truncated.
 pub(crate) fn take(rest: &mut Bytes) -> Option<Bytes> {
     let len = rest.try_get_u32().ok()? as usize;
     (len <= rest.len()).then(|| rest.split_to(len))
 }
 
-/// Reads what [`put_list`] wrote.
+/// Reads a list written by [`put_list`].
 pub(crate) fn take_list(rest: &mut Bytes) -> Option<Vec<Bytes>> {
     take_each(rest, take)
 }
 
-/// The same, each part by `take`.
+/// Reads a list, decoding each item with `take`.
 pub(crate) fn take_each<T>(
     rest: &mut Bytes,
     take: impl Fn(&mut Bytes) -> Option<T>,
@@ -36,7 +37,7 @@ pub(crate) fn take_each<T>(
     (0..count).map(|_| take(rest)).collect()
 }
 
-/// Reads a part that is a text, which gets memory of its own.
+/// Reads an item as an owned UTF-8 string.
 pub(crate) fn take_string(rest: &mut Bytes) -> Option<String> {
     let len = rest.try_get_u32().ok()? as usize;
     let string = str::from_utf8(rest.get(..len)?).ok()?.to_owned();
@@ -44,12 +45,12 @@ pub(crate) fn take_string(rest: &mut Bytes) -> Option<String> {
     Some(string)
 }
 
-/// Reads a list of texts.
+/// Reads a list of strings.
 pub(crate) fn take_strings(rest: &mut Bytes) -> Option<Vec<String>> {
     take_each(rest, take_string)
 }
 
-/// A part as text; nothing if it is none.
+/// Converts an item to a string. Returns `None` if it is not UTF-8.
 pub(crate) fn into_string(part: Bytes) -> Option<String> {
     String::from_utf8(part.into()).ok()
 }

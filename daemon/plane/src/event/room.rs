@@ -1,35 +1,35 @@
-//! PURE: the name of a room, for all who join rooms and all who emit to them.
+//! PURE: validation of room names, for both joins and emits.
 
 use std::{fmt, ops::Deref, sync::Arc};
 
-/// The longest name of a room, in bytes: what channels make of a user's id and a client's values fits.
+/// Maximum length of a room name. Fits any name that channels build from a user id and a client's
+/// values.
 pub const MAX_ROOM_NAME_BYTES: usize = 1024;
 
-/// A recoverable room is kept under its name and its namespace's.
+/// The log key of a recoverable room must fit both room name and namespace.
 const _: () = assert!(MAX_ROOM_NAME_BYTES <= tidings_history::slots::MAX_NAME_BYTES / 2);
 
-/// The name of a room that clients can be in and events can be sent to: 1 to [`MAX_ROOM`] bytes of any
-/// text. Two names are one room if all their characters are the same: case, spaces at the ends and the
-/// way in which an accent is written count.
+/// A valid room name: 1 to `MAX_ROOM_NAME_BYTES` bytes of UTF-8. Names are compared exactly,
+/// without case folding, trimming or Unicode normalization.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RoomName(Arc<str>);
 
-/// A text that is no room's name.
+/// Error for a room name that is empty or too long.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a room's name has 1 to {MAX_ROOM_NAME_BYTES} bytes, {0:?} has not")]
 pub struct InvalidRoomName(
-    /// Its beginning.
+    /// The first 64 characters of the name.
     pub String,
 );
 
 impl RoomName {
-    /// Takes a text for a name, if it can be one.
+    /// Validates and wraps a name.
     pub fn new(name: impl Into<Arc<str>> + AsRef<str>) -> Result<Self, InvalidRoomName> {
         Self::check(name.as_ref())?;
         Ok(Self(name.into()))
     }
 
-    /// Whether a text can be a name.
+    /// Validates a name without wrapping it.
     pub fn check(name: &str) -> Result<(), InvalidRoomName> {
         match (1..=MAX_ROOM_NAME_BYTES).contains(&name.len()) {
             true => Ok(()),

@@ -1,22 +1,22 @@
-//! PURE: numbers of emits that ask for acknowledgements.
+//! PURE: packet ids for emits that request acknowledgements.
 //!
-//! A client may answer long after it has moved to another node or this one was started anew, by
-//! nothing but the number. So numbers do not begin at 0 in each process: each goes through all of
-//! them in an order of its own, and two questions hardly ever share one.
+//! An acknowledgement carries only its id, and may arrive long after the client has moved to
+//! another node or this node has restarted. Each process therefore walks the id space in its own
+//! random order, which makes collisions unlikely.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::random;
 
-/// Java's client reads a number into 31 bits.
+/// Ids have 31 bits, because the Java client parses them as an `int`.
 const ID_MASK: u64 = (1 << 31) - 1;
 
-/// Gives each question of this process its number.
+/// Generator of acknowledgement ids.
 #[derive(Debug)]
 pub(super) struct AckIds {
     count: AtomicU64,
     first: u64,
-    /// Odd, so that every number comes once before any comes again.
+    /// Odd, so that every id is used once before any repeats.
     step: u64,
 }
 
@@ -47,7 +47,7 @@ mod tests {
         let (one, other) = (numbers(&AckIds::new()), numbers(&AckIds::new()));
         assert_eq!((one.len(), other.len()), (10_000, 10_000));
         assert!(one.iter().all(|number| i32::try_from(*number).is_ok()));
-        // By chance one in twenty pairs of processes shares any; never many.
+        // About one pair of processes in twenty shares an id by chance, but never many.
         assert!(one.intersection(&other).count() < 100);
     }
 }

@@ -1,10 +1,8 @@
-//! Emits of which clients have had what no history keeps. A repeat of one, at this node or another,
-//! sends only what is missing.
+//! Deduplicates the non-recoverable part of a retried emit, on this node or another.
 //!
-//! Two kinds are repeated although a part has gone: those for live and recoverable rooms whose
-//! histories did not take them yet, and changes in databases, which two nodes may emit when one
-//! takes a stream over from the other. Recoverable rooms know the ids of what they hold by
-//! themselves.
+//! Two kinds of emit are retried after a partial delivery: emits to both live and recoverable rooms
+//! whose commit failed, and database changes, which two nodes may emit during a stream's failover.
+//! Recoverable rooms deduplicate by id in their own log.
 
 use std::{
     borrow::Cow,
@@ -15,14 +13,14 @@ use std::{
 
 use crate::event::{IDEMPOTENCY_WINDOW, is_change_id};
 
-/// Ids remembered at most; beyond it the oldest are forgotten.
+/// Maximum number of keys remembered; the oldest are evicted first.
 const MAX_IDS: usize = 100_000;
 
-/// Begins the name of an emit's part without a history. Peers are told it in the place of the id.
+/// Prefix of the dedup key of a mixed emit. Peers receive this key in place of the emit's id.
 const PARTIAL_EMIT_PREFIX: &str = "part:";
 
-/// The name of what of an emit may be repeated after clients had it; none of most. An emit is
-/// `mixed` if it goes to recoverable rooms and to others; a peer has `forwarded` only the others.
+/// Returns an emit's dedup key, or `None` if it needs none, as most do. An emit is `mixed` if it
+/// targets both recoverable and other rooms; a `forwarded` emit has only the others.
 pub(crate) fn key(id: &str, mixed: bool, forwarded: bool) -> Option<Cow<'_, str>> {
     match () {
         () if is_change_id(id) || (forwarded && id.starts_with(PARTIAL_EMIT_PREFIX)) => {
@@ -33,16 +31,16 @@ pub(crate) fn key(id: &str, mixed: bool, forwarded: bool) -> Option<Cow<'_, str>
     }
 }
 
-/// Who has sent something first.
+/// The node that first delivered an emit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// This node: the peers have it, too.
+    /// This node, which also forwarded it to its peers.
     Local,
-    /// A peer, which may not have reached all others.
+    /// A peer, which may not have reached all other nodes.
     Peer,
 }
 
-/// The parts of the last two minutes.
+/// The dedup keys seen within `IDEMPOTENCY_WINDOW`.
 #[derive(Debug, Default)]
 pub(crate) struct EmitDedup(Mutex<SeenKeys>);
 
@@ -54,7 +52,7 @@ struct SeenKeys {
 }
 
 impl EmitDedup {
-    /// Notes a part that is about to be sent; returns who has sent it before.
+    /// Records a key before delivery. Returns the earlier origin if it is a duplicate.
     pub(crate) fn record(&self, key: &str, origin: Origin, now: Instant) -> Option<Origin> {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         while let Some((at, _)) = seen.order.front() {
@@ -120,7 +118,7 @@ mod tests {
     fn only_mixed_and_change_emits_have_a_key() {
         assert_eq!(key("a", false, false), None);
         assert_eq!(key("a", true, false).as_deref(), Some("part:a"));
-        // As its peers were told of it.
+        // The form in which peers receive it.
         assert_eq!(key("part:a", false, true).as_deref(), Some("part:a"));
         assert_eq!(key("change:a", false, false).as_deref(), Some("change:a"));
     }

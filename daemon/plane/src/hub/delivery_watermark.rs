@@ -1,5 +1,7 @@
-//! Up to where this node's shards have the histories of recoverable rooms. A peer's emit that
-//! follows an event of such a room comes another way than that, and may have to wait for it.
+//! Per-slot watermarks of the log entries delivered to this node's shards.
+//!
+//! A forwarded emit and the recoverable event before it arrive by different paths, so the emit may
+//! have to wait for the watermark.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -10,10 +12,10 @@ use tokio::{sync::Notify, time::timeout};
 
 use crate::cursor::slot::{SLOTS, SlotNo};
 
-/// How long an emit waits for the event before it. All that the same peer forwards waits behind it.
+/// Maximum wait for a watermark. Short, because it blocks everything else from the same peer.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The last entry of each slot that was handed to the shards.
+/// The last sequence number delivered to the shards, for each slot.
 #[derive(Debug)]
 pub(crate) struct DeliveryWatermarks {
     slots: Box<[SlotWatermark]>,
@@ -23,11 +25,11 @@ pub(crate) struct DeliveryWatermarks {
 #[derive(Debug, Default)]
 struct SlotWatermark {
     delivered_seq: AtomicU64,
-    /// Where the slot stood when somebody waited in vain. Nobody waits until it has gone on.
+    /// The watermark at the last timeout. Waits are skipped until it advances.
     stalled_seq: AtomicU64,
 }
 
-/// No slot stands there.
+/// Value of `stalled_seq` before any timeout.
 const NOT_STALLED: u64 = u64::MAX;
 
 impl Default for DeliveryWatermarks {
@@ -44,7 +46,7 @@ impl Default for DeliveryWatermarks {
 }
 
 impl DeliveryWatermarks {
-    /// The shards have a slot's entries up to this one.
+    /// Raises a slot's watermark to `seq`.
     pub(super) fn advance(&self, slot: SlotNo, seq: u64) {
         self.slots[usize::from(slot)]
             .delivered_seq
@@ -52,8 +54,8 @@ impl DeliveryWatermarks {
         self.advanced.notify_waiters();
     }
 
-    /// Waits until the shards have an entry of a room that is listened to here. Bounded: it may
-    /// have been fed before somebody listened.
+    /// Waits until a slot's watermark reaches `seq`. Times out, because the entry may predate this
+    /// node's subscription to the room.
     pub(super) async fn wait_for(&self, slot: SlotNo, seq: u64) {
         let slot = &self.slots[usize::from(slot)];
         let delivered_seq = slot.delivered_seq.load(Relaxed);

@@ -1,4 +1,4 @@
-//! What the cluster tells of recoverable rooms, on its way to the shards.
+//! Dispatches events from the recovery log to the shards.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
     recovery::event::LoggedEvent,
 };
 
-/// Hands on what is told, in order, until the history is closed.
+/// Dispatches history events in order until the channel closes.
 pub async fn run(node: Arc<LocalNode>, mut events: mpsc::Receiver<HistoryEvent>) {
     while let Some(event) = events.recv().await {
         match event {
@@ -49,7 +49,7 @@ pub async fn run(node: Arc<LocalNode>, mut events: mpsc::Receiver<HistoryEvent>)
     }
 }
 
-/// Hands an entry to the shards that have members of its room.
+/// Delivers a log entry to the shards with members in its room.
 async fn deliver(node: &LocalNode, slot: SlotNo, entry: &Entry) {
     let Said::Event {
         room,
@@ -66,7 +66,7 @@ async fn deliver(node: &LocalNode, slot: SlotNo, entry: &Entry) {
         return;
     };
     let room: Arc<str> = name.into();
-    // The room is still fed a moment after its last member has left.
+    // A room's feed continues briefly after its last member has left.
     let shards = node.hub.shard_mask(number, std::slice::from_ref(&room));
     if shards == 0 {
         return;

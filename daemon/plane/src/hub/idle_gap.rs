@@ -1,18 +1,20 @@
-//! PURE: whether an emit comes alone. Those that follow one another closely are for the shards, which join them and
-//! work side by side.
+//! PURE: detects an idle gap before an emit.
+//!
+//! An emit that follows a gap may be delivered on the caller's thread. Bursts go through the
+//! shards' mailboxes, where they are batched and handled in parallel.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
-/// So long no emit has come before one that is alone.
+/// Minimum time since the previous emit that counts as an idle gap.
 const MIN_IDLE_GAP: Duration = Duration::from_millis(1);
 
-/// When the last emit went to the shards.
+/// Tracks the time of the last emit.
 pub(super) struct IdleGap {
     start: Instant,
-    /// Microseconds since the start.
+    /// Microseconds since `start`.
     last_emit_us: AtomicU64,
 }
 
@@ -25,7 +27,7 @@ impl IdleGap {
         }
     }
 
-    /// Takes in an emit; says whether there was a lull before it.
+    /// Records an emit and returns whether an idle gap preceded it.
     pub(super) fn record_emit(&self, now: Instant) -> bool {
         let now = now.saturating_duration_since(self.start).as_micros() as u64;
         now.saturating_sub(self.last_emit_us.swap(now, Relaxed)) >= MIN_IDLE_GAP.as_micros() as u64

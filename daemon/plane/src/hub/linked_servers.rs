@@ -1,4 +1,4 @@
-//! What backends ask of this node's clients, and clients whose backend is gone.
+//! The hub's side of linked servers: their commands, their emits, and failover of their clients.
 
 use std::time::Duration;
 
@@ -15,28 +15,30 @@ use crate::{
     shard::{command::Command, context::DataPlane, state_cell::StateCell},
 };
 
-/// Between two portions of clients whose backend is gone.
+/// Delay between two batches of clients during failover.
 const FAILOVER_BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// How long the next portion waits for backends that have much to do.
+/// Maximum time that the next failover batch waits for busy servers.
 const BUSY_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whom an emit of a backend is for. One that is linked with several nodes says it to each.
+/// The nodes that a linked server's emit must reach. A server that is linked to several nodes sends
+/// the emit to each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EmitScope {
-    /// This node's clients only: another node passes it on.
+    /// Deliver only to this node's clients; another node forwards the emit.
     pub local_only: bool,
-    /// Nodes that hear it from the backend itself.
+    /// Nodes that get the emit directly from the server.
     pub skip_nodes: Vec<String>,
 }
 
-/// What a backend asks of clients of one shard, in order.
+/// A linked server's commands for the clients of one shard, in order.
 pub(crate) type ShardCommands = Vec<(ClientNumber, ClientCommand)>;
 
-/// The thread that serves a backend's link. If that is a shard's, what the backend asks of this shard's clients is
-/// done without a way through its mailbox.
+/// The thread that serves a link. On a shard's thread, commands for that shard take a fast path
+/// that bypasses its mailbox.
 pub(crate) trait LinkThread {
-    /// Does it at once, if this is that shard, and nothing waits for it that came before; else gives it back.
+    /// Applies `commands` immediately if this is the thread of `shard` and no earlier commands are
+    /// waiting. Otherwise returns them.
     fn try_apply_inline(
         &self,
         shard: usize,
@@ -45,7 +47,7 @@ pub(crate) trait LinkThread {
     ) -> Result<(), ShardCommands>;
 }
 
-/// A thread that is no shard's.
+/// A `LinkThread` that belongs to no shard.
 pub(crate) struct NonShardThread;
 
 impl LinkThread for NonShardThread {
@@ -76,8 +78,8 @@ impl LinkThread for StateCell {
 }
 
 impl Hub {
-    /// Does what a backend asks of clients, in order. Waits while their shards have more than they can
-    /// take, and for events that the backend has said to them before.
+    /// Applies a linked server's commands in order. Waits for mailbox space, and for the server's
+    /// earlier emits to these clients.
     pub(crate) async fn apply_client_commands(
         &self,
         order: &mut EmitOrder,
@@ -104,7 +106,7 @@ impl Hub {
                 continue;
             }
             let Err(commands) = link_thread.try_apply_inline(number, server, commands) else {
-                // Others on this thread have their turn, too.
+                // Yield to other tasks on this thread.
                 tokio::task::coop::consume_budget().await;
                 continue;
             };
@@ -115,15 +117,15 @@ impl Hub {
             if commands.iter().any(|(_, command)| command.may_join_rooms()) {
                 shard.metrics.begin_join();
             }
-            // Clients wait for answers.
+            // Clients are waiting for replies, so skip the cooldown.
             shard.metrics.mark_urgent();
             permit.send(Command::ClientCommands { server, commands });
-            // It does not look into its mailbox while it rests.
+            // A shard does not poll its mailbox during the cooldown.
             shard.wake.notify_one();
         }
     }
 
-    /// Has clients read on that had to wait until their backend has room for them.
+    /// Resumes reading from clients that were paused until their server's queue had space.
     pub async fn resume_clients(&self, clients: Vec<ClientNumber>) {
         for (number, shard) in self.shards.iter().enumerate() {
             let on_shard = clients.iter().copied();
@@ -135,7 +137,7 @@ impl Hub {
         }
     }
 
-    /// Takes in an emit of a backend.
+    /// Publishes a linked server's emit. Returns `None` if this node has nothing to deliver.
     pub async fn publish_from_server(
         &self,
         plane: &DataPlane,
@@ -151,7 +153,7 @@ impl Hub {
         }
         if scope.local_only {
             request.local = true;
-            // Their history has it from the node that passes it on.
+            // The forwarding node appends to the recoverable rooms.
             let (recoverable, others): (Vec<_>, Vec<_>) =
                 request.rooms.into_iter().partition(is_recoverable);
             if others.is_empty() && !recoverable.is_empty() {
@@ -164,8 +166,8 @@ impl Hub {
         pending.await.map(Some)
     }
 
-    /// Waits until shards have put sockets into the rooms that backends have named before: a history is
-    /// read from where one joined.
+    /// Waits until shards have applied pending joins, because a socket gets a recoverable room's
+    /// events only from its join onwards.
     async fn wait_for_pending_joins(&self) {
         if self
             .shards
@@ -176,7 +178,8 @@ impl Hub {
         }
     }
 
-    /// A backend has come. It may get namespaces by that, whose clients come again.
+    /// Called when a server links. If the handler hands its namespaces over, disconnects their
+    /// clients so that they reconnect to the server.
     pub async fn yield_namespaces(&self, plane: &DataPlane) {
         if plane.handler.yield_to_linked_server().await {
             tracing::info!("all namespaces are those of linked servers from now on");
@@ -190,7 +193,7 @@ impl Hub {
         }
     }
 
-    /// Gives the clients of backends that are gone to those that are there, or closes them.
+    /// Fails the clients of lost servers over to live ones, or closes them, in batches.
     pub async fn run_failover(&self, plane: &DataPlane) {
         loop {
             let mut clients = 0;

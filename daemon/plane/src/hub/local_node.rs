@@ -1,18 +1,18 @@
-//! One node without its peers: what relay and operators ask is asked of it.
+//! `LocalNode`: this node without its peers, as the relay and the API query it.
 
 use std::{ops::Deref, sync::Arc};
 
 use super::Hub;
 use crate::shard::context::DataPlane;
 
-/// A node's data plane and its switchboard.
+/// A node's data plane together with its hub.
 ///
-/// It is its data plane with one part more, and derefs to that, as a whole node does to this: so
-/// whoever has a node can hand it to every part below.
+/// Derefs to the data plane, just as the whole node derefs to this type, so a node can be passed to
+/// any lower layer.
 pub struct LocalNode {
-    /// What its shards share.
+    /// State shared by the shards.
     pub plane: Arc<DataPlane>,
-    /// The way to them.
+    /// Routes emits and queries to the shards.
     pub hub: Arc<Hub>,
 }
 

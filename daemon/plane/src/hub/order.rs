@@ -1,6 +1,8 @@
-//! The order of one emitter. What has a history reaches clients once that is on the disk, all else
-//! at once. So what an emitter says after an event with a history waits for that, wherever somebody
-//! may hear both. Events that all have histories wait for nothing, and share flushes to the disk.
+//! Per-emitter ordering between recoverable and live events.
+//!
+//! A recoverable event reaches clients after its commit, and any other event immediately. A live
+//! emit therefore waits for the same emitter's earlier recoverable events wherever a client could
+//! receive both. Consecutive recoverable events do not wait, and share disk flushes.
 
 use std::{
     collections::VecDeque,
@@ -26,30 +28,30 @@ use crate::{
     shard::context::DataPlane,
 };
 
-/// How long an emit waits for those before it. An append takes some milliseconds, unless its owner
-/// is looked for or a disk hangs: then others go on.
+/// Maximum time that an emit waits for earlier appends. An append takes milliseconds, unless its
+/// slot has no owner or a disk hangs.
 const APPEND_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same while somebody has waited in vain for an append that is still under way.
+/// Replaces `APPEND_WAIT_TIMEOUT` while an overdue append is still in flight.
 const DEGRADED_WAIT_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Appends that are remembered at most: more than callers have under way.
+/// Maximum appends tracked per emitter; more than any caller has in flight.
 const MAX_TRACKED_APPENDS: usize = 4096;
 
-/// What one emitter has said before, as far as what it says next may have to wait for it. An
-/// emitter that sends only live events keeps this empty.
+/// An emitter's recent appends, which its next emit may have to wait for. Stays empty for an
+/// emitter of only live events.
 #[derive(Default)]
 pub struct EmitOrder(VecDeque<TrackedAppend>);
 
-/// An event on its way into the history of one room.
+/// An in-flight append to one recoverable room.
 pub(super) struct PendingAppend {
     commit: CommitFuture,
     remote: Option<RemoteMembers>,
 }
 
-/// A recoverable room that has members at other nodes.
+/// The peers that have members in a recoverable room.
 struct RemoteMembers {
-    /// Its key in the history.
+    /// The room's log key.
     room: Bytes,
     peer_mask: u64,
     peers: Arc<Peers>,
@@ -71,7 +73,7 @@ impl PendingAppend {
         Self { commit, remote }
     }
 
-    /// What the history says of it. Live emits that are forwarded from then on come after it.
+    /// Waits for the commit, and records it as a dependency of live emits forwarded afterwards.
     pub(super) async fn committed(self) -> Result<AppendReceipt, HistoryError> {
         let done = self.commit.await?;
         if let Some(RemoteMembers {
@@ -87,28 +89,28 @@ impl PendingAppend {
     }
 }
 
-/// An append of the emitter.
+/// One of an emitter's earlier appends.
 struct TrackedAppend {
     append: CommitFuture,
-    /// The room's key in the history, if peers listen.
+    /// The room's log key; empty if no peer has members.
     room: Bytes,
     audience: Audience,
     started_at: Instant,
 }
 
-/// The shards of this node, and the peers, that have members of a room; one bit each.
+/// Bitmasks of the local shards and the peers that have members in a room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Audience {
     pub(super) shards: u64,
     pub(super) peers: u64,
 }
 
-/// Appends that others have given up waiting for and that are still under way, counted.
+/// Counts timed-out waits whose appends are still in flight.
 #[derive(Debug, Default)]
 pub(super) struct OverdueAppends(Arc<AtomicUsize>);
 
 impl Hub {
-    /// Waits until this node's clients have what an emitter has said so far; bounded.
+    /// Waits, with a timeout, until the emitter's earlier events have reached this node's shards.
     pub async fn wait_for_delivery(&self, order: &mut EmitOrder) {
         let audience = Audience {
             shards: u64::MAX,
@@ -117,8 +119,8 @@ impl Hub {
         order.wait(&self.overdue_appends, audience).await;
     }
 
-    /// Waits until an emit can be given to clients without passing what its emitter has said
-    /// before. Returns what peers must have before it.
+    /// Waits until `request` can be delivered without overtaking the emitter's earlier events.
+    /// Returns the events that peers must deliver first.
     pub(crate) async fn wait_for_earlier(
         &self,
         plane: &DataPlane,
@@ -135,7 +137,7 @@ impl Hub {
         }
     }
 
-    /// The same for those of an emit's rooms that have no history.
+    /// Like `wait_for_earlier`, for only the given non-recoverable `rooms`.
     pub(super) async fn wait_for_earlier_in_rooms(
         &self,
         plane: &DataPlane,
@@ -154,7 +156,7 @@ impl Hub {
             .await
     }
 
-    /// Notes the appends of an emit, one for each of these rooms.
+    /// Adds an emit's appends, one per room, to the emitter's `order`.
     pub(super) fn track_appends(
         &self,
         order: &mut EmitOrder,
@@ -176,7 +178,8 @@ impl Hub {
         }
     }
 
-    /// Waits until this node's clients have what a peer's emitter has said before; bounded.
+    /// Waits, with a timeout, until a forwarded emit's dependencies have reached this node's
+    /// shards.
     pub(crate) async fn wait_for_dependencies(
         &self,
         plane: &DataPlane,
@@ -211,7 +214,7 @@ impl OverdueAppends {
         }
     }
 
-    /// They have an outcome within seconds.
+    /// Counts `appends` as overdue until they complete, which takes seconds at most.
     fn track(&self, appends: Vec<CommitFuture>) {
         let count = self.0.clone();
         count.fetch_add(1, Relaxed);
@@ -223,12 +226,12 @@ impl OverdueAppends {
 }
 
 impl EmitOrder {
-    /// Whether nothing is to be waited for.
+    /// Returns whether there is nothing to wait for.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The emitter has said something that has a history.
+    /// Tracks an append, unless its room has no members anywhere.
     fn add(&mut self, tracked: TrackedAppend) {
         if tracked.audience == Audience::default() {
             return;
@@ -240,8 +243,8 @@ impl EmitOrder {
         self.0.push_back(tracked);
     }
 
-    /// Waits until this node's shards have what was said before, as far as some of these listeners
-    /// hear it, too. Returns what the peers among them must have before what follows. Bounded.
+    /// Waits, with a timeout, for earlier appends whose audience overlaps `audience`. Returns the
+    /// events that the peers in `audience` must deliver first.
     pub(super) async fn wait(
         &mut self,
         overdue: &OverdueAppends,
@@ -266,7 +269,8 @@ impl EmitOrder {
                 let (room, seq) = (it.room.clone(), done.position.seq);
                 dependencies.push(Dependency { room, seq });
             }
-            // They are told in order: once is enough. What came too late is not waited for again.
+            // Delivery is ordered, so one wait per recipient is enough. An overdue append is not
+            // awaited again.
             it.audience.peers &= !peers;
             it.audience.shards &= !audience.shards;
         }
@@ -301,7 +305,7 @@ mod tests {
         Audience { shards, peers }
     }
 
-    /// Adds an event for a room with these listeners; it is kept when it is answered.
+    /// Tracks an append for `audience`. It completes when a result is sent on the returned channel.
     fn add_append(order: &mut EmitOrder, audience: Audience) -> CommitSender {
         let (tx, rx) = oneshot::channel();
         let append = async { rx.await.unwrap_or(Err(HistoryError::Closed)) };

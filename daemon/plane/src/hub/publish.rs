@@ -1,7 +1,7 @@
-//! Emits in two steps: first taken in, which gives them their order, then answered.
+//! Two-phase emits: `publish` fixes the order, and the returned handle yields the outcome.
 //!
-//! Whoever begins emits one after the other has them in that order in each room, and may wait for
-//! their answers together: so the emits of one stream share a flush to the disk.
+//! Emits that are published in sequence keep that order in each room. The caller can await their
+//! outcomes together, so that a stream of emits shares one disk flush.
 
 use std::{
     collections::HashSet,
@@ -30,38 +30,38 @@ use crate::{
     shard::context::DataPlane,
 };
 
-/// An emit that was taken in.
+/// A published emit whose commit may still be pending.
 #[must_use = "whether it was kept is known later"]
 pub struct PendingEmit {
     id: String,
-    /// One for each recoverable room.
+    /// One append per recoverable room.
     appends: Vec<PendingAppend>,
-    /// Since when they are under way, and where it is counted how long they take; if there are any.
+    /// Start time and latency histogram; `None` if there are no appends.
     commit_timer: Option<(Instant, Arc<Histogram>)>,
-    /// It went to exactly one room, and that is recoverable.
+    /// Whether the only target is one recoverable room.
     is_single_recoverable_room: bool,
 }
 
-/// An emit that was sent and whose acknowledgements are awaited.
+/// A delivered emit whose acknowledgements are pending.
 #[must_use = "the answers come later"]
 pub struct PendingAcks {
     reports: mpsc::UnboundedReceiver<AckReport>,
-    /// Shards that deliver it.
+    /// Number of shards that deliver the emit.
     shards: usize,
     deadline: Instant,
 }
 
-/// What is learned of an emit that asks for acknowledgements.
+/// Progress of an emit that requests acknowledgements.
 pub enum AckProgress {
-    /// So many clients got it.
+    /// The number of clients that received the emit.
     Sent(usize),
-    /// One has answered.
+    /// A client acknowledged.
     Ack(ClientAck),
 }
 
 impl Hub {
-    /// Takes an emit in; waits while the shards have more than they can take. Emits begun later
-    /// come after it in each of its rooms.
+    /// Publishes an emit, waiting while shards are overloaded. Later emits follow it in each of its
+    /// rooms.
     pub async fn publish(
         &self,
         plane: &DataPlane,
@@ -70,8 +70,8 @@ impl Hub {
         self.publish_skipping_nodes(plane, None, request, &[]).await
     }
 
-    /// The same for an emitter whose emits come in their order, also in different rooms. It may
-    /// wait for those before it.
+    /// Like `publish`, but also preserves the emitter's order across rooms, which may mean waiting
+    /// for its earlier emits.
     pub async fn publish_ordered(
         &self,
         plane: &DataPlane,
@@ -82,7 +82,7 @@ impl Hub {
             .await
     }
 
-    /// The same, but these nodes hear of it otherwise.
+    /// Publishes an emit without forwarding it to `skip_nodes`, which receive it another way.
     pub(super) async fn publish_skipping_nodes(
         &self,
         plane: &DataPlane,
@@ -104,11 +104,11 @@ impl Hub {
         let has_live = !live.is_empty();
         let is_mixed = !recoverable.is_empty() && (has_live || !conflated.is_empty());
         let mut except = room_names_or_none(&request.except);
-        // Those with a history come first: whoever is in one of them has the event from there, at each
-        // node.
+        // Recoverable rooms take precedence: on every node, their members get the event from the
+        // log.
         let appends = plane.recovery.submit(&request, &recoverable, &id).await;
         except.extend(recoverable.iter().cloned());
-        // Values of conflated rooms come at their own pace and wait for nothing.
+        // Conflated values are unordered and never wait.
         let after = match &mut order {
             Some(order) if !order.is_empty() && !live.is_empty() => {
                 self.wait_for_earlier_in_rooms(plane, order, namespace, &live, &request)
@@ -161,8 +161,8 @@ impl Hub {
         if let Some(order) = order {
             self.track_appends(order, namespace, &recoverable, &appends);
         }
-        // The node's own clients came first: no peer shall delay them. Recoverable rooms are fed by
-        // their owners.
+        // Forward only after local delivery, so that no peer delays local clients. Recoverable
+        // rooms are fed by their slot owners instead.
         if !request.local && (first_sender != Some(Origin::Local) || is_change_id(&id)) {
             let name = part.as_deref().unwrap_or(&id);
             let after = has_live.then_some(&after[..]);
@@ -188,8 +188,7 @@ impl Hub {
         }
     }
 
-    /// Sends an emit that asks for acknowledgements to this node's clients. Emits begun later come
-    /// after it.
+    /// Sends an emit that requests acknowledgements to this node's clients. Later emits follow it.
     pub(crate) async fn publish_with_ack(
         &self,
         plane: &DataPlane,
@@ -200,7 +199,7 @@ impl Hub {
         self.count_emit(&request);
         let deadline = Instant::now() + timeout;
         let id = self.ack_ids.next();
-        // Bounded by the sockets that get the emit, each reporting once.
+        // Bounded by the number of recipients, which each report once.
         let (sender, reports) = mpsc::unbounded_channel();
         let rooms = room_names(&request.rooms);
         let mask = self.shard_mask(namespace, &rooms);
@@ -223,7 +222,7 @@ impl Hub {
     }
 }
 
-/// Forwards an emit to those of its rooms that are not kept, and to none of those that are.
+/// Forwards an emit for its live and conflated rooms only, excluding the members of `recoverable`.
 fn forward_unrecoverable(
     plane: &DataPlane,
     mut request: EmitRequest,
@@ -247,12 +246,12 @@ fn forward_unrecoverable(
 }
 
 impl PendingEmit {
-    /// Whether it went to histories, which have yet to say that they have it.
+    /// Returns whether the emit went to recoverable rooms, so that `committed` has to wait.
     pub fn awaits_commit(&self) -> bool {
         !self.appends.is_empty()
     }
 
-    /// Waits until the histories of recoverable rooms have it.
+    /// Waits until the emit is committed in all its recoverable rooms.
     pub async fn committed(self) -> Result<EmitReceipt, EmitError> {
         let Self {
             id,
@@ -289,7 +288,7 @@ impl PendingEmit {
 }
 
 impl PendingAcks {
-    /// Collects the answers until all are there or the time is over.
+    /// Collects acknowledgements until all have arrived or the deadline passes.
     pub async fn collect(self) -> AckResponses {
         let mut collected = AckResponses::default();
         let missing = self.for_each_ack(|ack| match ack {
@@ -301,7 +300,8 @@ impl PendingAcks {
         collected
     }
 
-    /// Tells of each answer as it comes, until all are there or the time is over; returns who gave none.
+    /// Reports progress until all acknowledgements have arrived or the deadline passes. Returns the
+    /// sockets that did not acknowledge.
     pub(crate) async fn for_each_ack(
         self,
         mut on_progress: impl FnMut(AckProgress),
@@ -315,7 +315,7 @@ impl PendingAcks {
         let mut reported = 0;
         let mut sent = 0;
         let mut waiting: HashSet<Arc<str>> = HashSet::new();
-        // An answer can overtake its shard's report of having sent.
+        // An acknowledgement can arrive before its shard's `Sent` report.
         let mut early: HashSet<Arc<str>> = HashSet::new();
         while reported < shards || !waiting.is_empty() {
             let report = tokio::time::timeout_at(deadline, reports.recv()).await;

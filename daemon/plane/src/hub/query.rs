@@ -1,4 +1,4 @@
-//! Questions to all shards, and acts of operators on sockets and rooms.
+//! Queries across all shards, and operator actions on sockets and rooms.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -15,7 +15,7 @@ use crate::shard::{command::Command, state::ShardState, target::EndedSessionOwne
 pub use crate::shard::target::{SocketAction, SocketInfo, Target};
 
 impl Hub {
-    /// The sockets of a target, by id.
+    /// Returns the sockets that match `target`, sorted by id.
     pub async fn sockets(&self, target: Target) -> Vec<SocketInfo> {
         let target = Arc::new(target);
         let inspect = move |state: &mut ShardState| state.list_sockets(&target);
@@ -29,8 +29,8 @@ impl Hub {
         sockets
     }
 
-    /// How many sockets a target has, and at least the first `limit` of them, by id, after `after`;
-    /// all that there are, if fewer.
+    /// Returns the number of matching sockets, and a sorted page with at least the first `limit`
+    /// ids after `after`, or all of them if there are fewer.
     pub async fn sockets_page(
         &self,
         target: Target,
@@ -49,7 +49,7 @@ impl Hub {
         (count, sockets)
     }
 
-    /// The rooms of a namespace and how many sockets are in each, by name.
+    /// Returns the member count of each room in a namespace.
     pub async fn rooms(&self, namespace: &str) -> BTreeMap<Arc<str>, usize> {
         let Some(namespace) = self.room_index.namespaces.find(namespace) else {
             return BTreeMap::new();
@@ -66,8 +66,8 @@ impl Hub {
         all
     }
 
-    /// Does something with the sockets of a target; returns how many there were. A socket that has
-    /// joined a recoverable room is fed it by then, unless that takes long.
+    /// Applies an action to the matching sockets and returns their number. Waits up to a second for
+    /// joins of recoverable rooms to take effect.
     pub async fn socket_action(&self, target: Target, act: SocketAction) -> usize {
         const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
         let (target, act) = (Arc::new(target), Arc::new(act));
@@ -80,7 +80,7 @@ impl Hub {
         counts.into_iter().sum()
     }
 
-    /// Ends the sockets that live under these sessions; returns how many there were.
+    /// Disconnects a user's sockets in the given sessions, and returns their number.
     pub async fn end_sessions(&self, user: &str, sessions: Vec<String>) -> usize {
         let (user, sessions): (Arc<str>, Arc<[String]>) = (user.into(), sessions.into());
         self.query_shards(move |state| state.end_sessions(&user, &sessions))
@@ -89,15 +89,15 @@ impl Hub {
             .sum()
     }
 
-    /// Tells the sockets that live under a session its new end.
+    /// Updates the expiry of the sockets in a session.
     pub async fn renew_session(&self, user: &str, session: &str, expires_ms: u64) {
         let (user, session): (Arc<str>, Arc<str>) = (user.into(), session.into());
         self.query_shards(move |state| state.renew_session(&user, &session, expires_ms))
             .await;
     }
 
-    /// Ends the sockets that live under any of some sessions, and tells those under others their new
-    /// ends: each shard looks at all its sockets once.
+    /// Disconnects the sockets of `ended` sessions and applies `new_expiries`, in one pass over
+    /// each shard's sockets.
     pub async fn apply_session_changes(
         &self,
         ended: EndedSessionOwners,
@@ -111,19 +111,19 @@ impl Hub {
             .await;
     }
 
-    /// The sessions that sockets of this node live under.
+    /// Returns the sessions that have sockets on this node.
     pub async fn live_sessions(&self) -> HashSet<Arc<str>> {
         let live = self.query_shards(|state| state.live_sessions()).await;
         live.into_iter().flatten().collect()
     }
 
-    /// Closes the connection that held a recovery record, because another one has taken it over.
+    /// Closes the connection that owned a recovery record, after another one has taken it over.
     pub(crate) async fn close_record_owner(&self, owner: RecordOwner) {
         self.query_shards(move |state| state.close_record_owner(owner))
             .await;
     }
 
-    /// Asks every shard; a shard that is gone does not answer.
+    /// Runs `query` on every shard and collects the results. Stopped shards are skipped.
     pub async fn query_shards<T: Send + 'static>(
         &self,
         query: impl Fn(&mut ShardState) -> T + Clone + Send + 'static,

@@ -1,7 +1,7 @@
-//! The distinct rooms of each user, over all of the user's sockets and threads.
+//! Counts each user's distinct rooms, across all sockets and shards.
 //!
-//! Other nodes are told how many there are here, for a while that is prolonged as long as there are
-//! any. Which rooms they are is not told: one that a user is in on two nodes counts twice.
+//! Peers receive only the count, with a TTL that is refreshed while the user has subscriptions. A
+//! room that a user is in on two nodes therefore counts twice.
 
 use super::{
     sync::{CountUpdate, to_remote_hits},
@@ -13,19 +13,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 pub(super) const STRIPES: usize = 16;
-/// How long other nodes go by what they were told; what a node that died had is held against its
-/// users for so long. Told again three times meanwhile ([`Subscriptions::prolong`]).
+/// Lifetime of a count on peers, and so the time for which a dead node's subscriptions still count.
+/// `refresh_stripe` resends it three times within this period.
 const REMOTE_COUNT_TTL_MS: u32 = 30_000;
 
-/// The user has as many subscriptions as it may; nothing was counted.
+/// The user has reached the subscription limit. The attempt was not counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("subscription limit reached: at most {limit} rooms for one user")]
 pub struct SubscriptionLimitError {
-    /// The limit.
+    /// The configured limit.
     pub limit: u32,
 }
 
-/// How many sockets of each user are in each room.
+/// The number of each user's sockets in each room.
 #[derive(Debug)]
 pub(super) struct Subscriptions {
     stripes: StripedLocks<Mutex<Stripe>, STRIPES>,
@@ -35,19 +35,19 @@ pub(super) struct Subscriptions {
 
 #[derive(Debug, Default)]
 struct Stripe {
-    /// One without rooms goes as soon as the other nodes are told.
+    /// In a cluster, a user without rooms is removed at the next sync.
     users: HashMap<Box<str>, User>,
-    /// Users of whom the other nodes are to be told; none where there are no other nodes.
+    /// Users whose count must be synced; `None` without a cluster.
     unsynced: Option<HashSet<Box<str>>>,
 }
 
 #[derive(Debug, Default)]
 struct User {
-    /// Room → sockets of the user in it; never 0.
+    /// Number of the user's sockets in each room; never 0.
     rooms: HashMap<Box<str>, u32>,
-    /// What other nodes have told.
+    /// Counts received from peers.
     remote: Box<[RemoteHits]>,
-    /// Whether the other nodes were told of rooms.
+    /// Whether peers have been sent a non-zero count.
     was_synced: bool,
 }
 
@@ -59,7 +59,8 @@ impl Subscriptions {
         }
     }
 
-    /// A `limit` of 0 counts, but never refuses.
+    /// Counts a socket into a room, and returns whether the room is new for the user. A `limit` of
+    /// 0 never rejects.
     pub(super) fn add(
         &self,
         user: &str,
@@ -109,8 +110,7 @@ impl Subscriptions {
             return;
         }
         entry.rooms.remove(room);
-        // Where there are other nodes the user goes once they are told: until then what they told
-        // must not be forgotten.
+        // In a cluster, keep the entry until the next sync, so that the peers' counts are not lost.
         if entry.rooms.is_empty() && stripe.unsynced.is_none() {
             stripe.users.remove(user);
         }
@@ -123,7 +123,7 @@ impl Subscriptions {
         stripe.users.get(user).map_or(0, |user| user.rooms.len())
     }
 
-    /// There are other nodes from here on, which are to be told.
+    /// Starts tracking changes for peers, beginning with all current users.
     pub(super) fn enable_sync(&self) {
         for stripe in &self.stripes.stripes {
             let mut stripe = lock(stripe);
@@ -133,7 +133,7 @@ impl Subscriptions {
         }
     }
 
-    /// Has the users of one stripe told again.
+    /// Marks all users of one stripe for resending.
     pub(super) fn refresh_stripe(&self, stripe: usize) {
         let mut guard = lock(&self.stripes.stripes[stripe % STRIPES]);
         let Stripe { users, unsynced } = &mut *guard;
@@ -142,7 +142,7 @@ impl Subscriptions {
         }
     }
 
-    /// Adds what the other nodes do not know yet.
+    /// Appends the counts that peers do not have yet to `updates`.
     pub(super) fn take_unsynced(&self, kind: u8, updates: &mut Vec<CountUpdate>) {
         for stripe in &self.stripes.stripes {
             let mut guard = lock(stripe);
@@ -162,7 +162,7 @@ impl Subscriptions {
         }
     }
 
-    /// Takes up what the other nodes have, if the user has subscriptions here.
+    /// Stores the peers' counts, if the user has subscriptions on this node.
     pub(super) fn apply_remote_counts(&self, user: &str, parts: &[(u32, u32)], now_ms: u64) {
         if let Some(entry) = self.stripe(user).users.get_mut(user) {
             entry.remote = to_remote_hits(parts, now_ms);

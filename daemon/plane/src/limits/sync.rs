@@ -1,29 +1,28 @@
-//! What the nodes of a cluster tell each other of their counts.
+//! Syncs rate-limit counts between the nodes of a cluster.
 //!
-//! A node tells of a key what it counts itself, and is told what all others count of it. It is told
-//! only of keys that it counts, so that a first hit always passes: all nodes together let pass at
-//! most the limit and what arrives within one exchange.
+//! A node publishes its own count for a key and receives the other nodes' counts. It receives only
+//! keys that it also counts, so a first hit always passes. The cluster admits at most the limit
+//! plus the hits that arrive within one sync interval.
 
 use super::{Inner, Limits, subscriptions::STRIPES, window::RemoteHits};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How often the other nodes are told.
+/// Minimum interval between syncs.
 pub const SYNC_INTERVAL: Duration = Duration::from_millis(100);
-/// The kind of a key that says how many subscriptions a user has.
+/// Kind byte of keys that hold a user's subscription count.
 const SUBSCRIPTIONS_KIND: u8 = b's';
-/// For how many exchanges there is time until all subscriptions are told again: 9.6 seconds.
+/// Number of sync intervals in which all subscription counts are refreshed: 9.6 seconds.
 const SYNCS_PER_REFRESH: usize = 6 * STRIPES;
-/// The time until it is the next stripe's turn.
+/// Time between the refreshes of two consecutive stripes.
 const REFRESH_TICK_MS: u64 =
     SYNC_INTERVAL.as_millis() as u64 * (SYNCS_PER_REFRESH / STRIPES) as u64;
 
-/// A key, and amounts with the milliseconds for which each counts.
+/// A key and its counts, each as remaining lifetime in milliseconds and amount.
 pub type CountUpdate = (Vec<u8>, Vec<(u32, u32)>);
 
 impl Limits {
-    /// There are other nodes from here on: they are to be told of everything, also of what was
-    /// restored.
+    /// Starts syncing with peers, including all existing and restored counts.
     pub fn enable_sync(&self) {
         let inner = &*self.0;
         inner
@@ -34,19 +33,19 @@ impl Limits {
         inner.enable_subscription_sync();
     }
 
-    /// Ready once there is something that the other nodes do not know yet, or was. Cancel-safe.
+    /// Waits until there are changes to sync; may wake spuriously. Cancel-safe.
     pub async fn wait_for_unsynced(&self) {
         self.0.unsynced.notified().await;
     }
 
-    /// What the other nodes do not know yet. To be called at most once in [`EXCHANGE_EVERY`] while
-    /// there is something, and else every second, as subscriptions are told again; nothing comes of it
-    /// before [`Limits::share`].
+    /// Returns the counts that peers do not have yet; empty before `enable_sync`. Call at most once
+    /// per `SYNC_INTERVAL` while there are changes, and otherwise every second, to refresh
+    /// subscriptions.
     pub fn take_unsynced(&self, now_ms: u64) -> Vec<CountUpdate> {
         let inner = &*self.0;
         let tick = now_ms / REFRESH_TICK_MS;
         let before = inner.last_refresh_tick.swap(tick, Ordering::Relaxed);
-        // All, if the clock was set.
+        // After a clock jump, this refreshes all stripes.
         for back in 0..tick.wrapping_sub(before).min(STRIPES as u64) {
             inner
                 .subscriptions
@@ -62,8 +61,7 @@ impl Limits {
         updates
     }
 
-    /// Takes up what all other nodes count of a key. One that this node does not count any more is
-    /// passed over.
+    /// Stores the other nodes' counts for a key. Ignored if this node no longer counts that key.
     pub fn apply_remote_counts(&self, key: &[u8], parts: &[(u32, u32)], now_ms: u64) {
         let Inner { subscriptions, .. } = &*self.0;
         match key.split_first() {
@@ -82,7 +80,7 @@ impl Limits {
 }
 
 impl Inner {
-    /// Has the other nodes told of subscriptions, if there are any and subscriptions are limited.
+    /// Starts syncing subscription counts, if the node is clustered and subscriptions are limited.
     pub(super) fn enable_subscription_sync(&self) {
         let is_limited = self.rules.load().subscriptions_per_user > 0;
         if is_limited && self.is_clustered.load(Ordering::Relaxed) {
@@ -91,7 +89,7 @@ impl Inner {
     }
 }
 
-/// From milliseconds that are left to times, in the order in which they end.
+/// Converts remaining lifetimes to expiry times, in ascending order.
 pub(super) fn to_remote_hits(parts: &[(u32, u32)], now_ms: u64) -> Box<[RemoteHits]> {
     let ends = |&(left, hits): &(u32, u32)| (now_ms + u64::from(left), hits);
     let mut remote: Box<[RemoteHits]> = parts.iter().map(ends).collect();

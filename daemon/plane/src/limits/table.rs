@@ -1,4 +1,4 @@
-//! Windows by key, in stripes that are locked one at a time, never more than [`MAX_KEYS`] of them.
+//! A lock-striped map from keys to sliding windows, bounded by [`MAX_KEYS`].
 
 use super::{
     sync::{CountUpdate, to_remote_hits},
@@ -14,54 +14,54 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tidings_storage::CounterRow;
 use tokio::sync::Notify;
 
-/// How many keys one table holds, some 30 MB. When full, a key makes room that has been quiet for
-/// longer than others: who makes keys up forgets others' counts, but gains no memory.
+/// Capacity of one table, about 30 MB. A full table evicts a comparatively idle key, so an attacker
+/// who invents keys can reset other counts but cannot exhaust memory.
 pub(super) const MAX_KEYS: usize = 1 << 18;
 const STRIPES: usize = 16;
 const KEYS_PER_STRIPE: usize = MAX_KEYS / STRIPES;
-/// How many keys a full stripe looks at to choose the one that makes room.
+/// Number of keys that a full stripe samples to choose one for eviction.
 const EVICTION_SAMPLE_SIZE: usize = 8;
 
-/// A key as it is kept, looked up by its borrowed form, and stored.
+/// A table key, with a borrowed form for lookups and a byte form for storage.
 pub(super) trait Key: Borrow<Self::Borrowed> + Clone + Debug + Eq + Hash {
-    /// What a look-up needs, so that the hot path does not allocate.
+    /// The form used for lookups, so that the hot path does not allocate.
     type Borrowed: ?Sized + Eq + Hash;
     fn from_borrowed(borrowed: &Self::Borrowed) -> Self;
     fn as_bytes(&self) -> &[u8];
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
 }
 
-/// The windows of one kind of key.
+/// The sliding windows of one kind of key.
 #[derive(Debug)]
 pub(super) struct Table<K> {
-    /// The first byte of every stored key, which tells the tables apart.
+    /// First byte of every stored key; identifies the table.
     kind: u8,
     stripes: StripedLocks<Mutex<Stripe<K>>, STRIPES>,
-    /// Which stripe is searched for idle keys next.
+    /// The stripe to sweep for idle keys next.
     next_sweep: AtomicUsize,
-    /// Notified when a stripe has a further untold key.
+    /// Notified when a key needs syncing.
     unsynced: Arc<Notify>,
 }
 
 #[derive(Debug)]
 struct Stripe<K> {
     windows: HashMap<K, Entry>,
-    /// The keys whose entry says `changed`.
+    /// Keys whose entry has `changed` set.
     changed: Vec<K>,
-    /// The keys whose entry says `untold`; none where there are no other nodes to be told.
+    /// Keys whose entry has `unsynced` set; `None` without a cluster.
     unsynced: Option<Vec<K>>,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
     window: SlidingWindow,
-    /// What other nodes have counted, in the order in which it ends.
+    /// Hits counted by peers, in order of expiry.
     remote: Box<[RemoteHits]>,
-    /// Whether the window differs from what was last handed out to be stored.
+    /// Whether the window has changed since it was last taken for persisting.
     changed: bool,
-    /// Whether it differs from what was last handed out for the other nodes.
+    /// Whether the window has changed since it was last synced.
     unsynced: bool,
-    /// Whether the other nodes may have been told of hits that are in the window.
+    /// Whether peers may know of hits in this window.
     was_synced: bool,
 }
 
@@ -75,8 +75,8 @@ impl<K: Key> Table<K> {
         }
     }
 
-    /// Runs `act` on the key's window and what others have counted; it says whether it changed the
-    /// window.
+    /// Calls `act` with the key's window and remote hits. `act` returns its result and whether it
+    /// changed the window.
     pub(super) fn update<T>(
         &self,
         key: &K::Borrowed,
@@ -121,27 +121,27 @@ impl<K: Key> Table<K> {
     }
 }
 
-/// What is done to a table whatever its keys are: for stored rows, and for the other nodes. A key comes as
-/// it is stored, without the table's kind; false says that it is none, or not there.
+/// Type-erased `Table`, for persistence and sync. Keys are in stored form, without the kind byte.
+/// Methods return `false` for an invalid or missing key.
 pub(super) trait AnyTable {
     fn kind(&self) -> u8;
 
-    /// Adds each changed window to `rows`, then forgets the idle keys of one stripe.
+    /// Appends each changed window to `rows`, then sweeps the idle keys of one stripe.
     fn take_changes(&self, now_ms: u64, rows: &mut Vec<CounterRow>);
 
-    /// Has a key handed out again, if it is still there.
+    /// Marks a key as changed, if it still exists.
     fn mark_changed(&self, name: &[u8]) -> bool;
 
-    /// Puts a window in place that needs no storing.
+    /// Inserts a window that is already persisted.
     fn insert_stored(&self, name: &[u8], window: &SlidingWindow) -> bool;
 
-    /// There are other nodes from here on, to be told of every window, kept ones included.
+    /// Starts tracking changes for peers, beginning with all existing windows.
     fn enable_sync(&self);
 
-    /// Adds what the other nodes do not know yet of each window.
+    /// Appends the counts that peers do not have yet to `updates`.
     fn take_unsynced(&self, now_ms: u64, updates: &mut Vec<CountUpdate>);
 
-    /// Takes up what the other nodes have counted, if the key is still there.
+    /// Stores the peers' counts, if the key still exists.
     fn apply_remote_counts(&self, name: &[u8], parts: &[(u32, u32)], now_ms: u64) -> bool;
 }
 
@@ -228,7 +228,7 @@ impl<K: Key> Stripe<K> {
         self.windows.insert(key, entry);
     }
 
-    /// Removes the quietest of a few keys.
+    /// Evicts the least recently hit key of a small sample.
     fn evict_one(&mut self) {
         let sample = self.windows.iter().take(EVICTION_SAMPLE_SIZE);
         let quietest = sample.min_by_key(|(_, entry)| entry.window.last_hit_ms());
@@ -242,7 +242,7 @@ impl<K: Key> Stripe<K> {
             let Some(entry) = self.windows.get_mut(key.borrow()) else {
                 continue;
             };
-            // A key that was evicted and came back is listed twice.
+            // A key that was evicted and inserted again is listed twice.
             if !std::mem::take(&mut entry.changed) {
                 continue;
             }
@@ -266,7 +266,7 @@ impl<K: Key> Stripe<K> {
             }
             let parts: Vec<(u32, u32)> = entry.window.hits_by_ttl(now_ms).collect();
             let previously_synced = std::mem::replace(&mut entry.was_synced, !parts.is_empty());
-            // What came and was taken back before anybody heard of it is not worth a word.
+            // Skip hits that were refunded before peers learned of them.
             if previously_synced || entry.was_synced {
                 updates.push(([&[kind], key.as_bytes()].concat(), parts));
             }
@@ -274,7 +274,7 @@ impl<K: Key> Stripe<K> {
     }
 
     fn sweep(&mut self, now_ms: u64) {
-        // A changed window is stored once more first: a refund may have emptied it.
+        // Keep a changed window until it is persisted: a refund may have emptied it.
         self.windows.retain(|_, entry| {
             entry.changed
                 || !entry.window.is_idle(now_ms)

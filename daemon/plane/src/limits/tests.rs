@@ -28,7 +28,7 @@ fn rejected_handshakes(limits: &Limits, text: &str, times: usize) -> usize {
         .count()
 }
 
-/// What a restart does to the counters.
+/// Simulates a restart by restoring the changed windows into a new limiter.
 fn restarted(limits: &Limits, now_ms: u64) -> (Limits, usize) {
     let rows = limits
         .take_changes(now_ms)

@@ -1,32 +1,31 @@
-//! A sliding window of one minute, in at most [`SLICES`] slices. Pure: the caller brings the time.
+//! PURE: a one-minute sliding window counter, in at most [`MAX_SLICES`] slices.
 //!
-//! A slice opens with its first hit and takes the hits of the [`SLICE_MS`] that follow; it leaves
-//! the window as a whole, a minute after its *last* hit. From this follow two bounds, for every
-//! limit `L`:
+//! A slice starts with its first hit and takes the hits of the next [`SLICE_MS`]. It expires as a
+//! whole, one minute after its *last* hit. For any limit `L`, this guarantees:
 //!
-//! * never more than `L` hits pass in any true minute, from any start;
-//! * a hit is held against its key for at most one slice longer than a minute, and a burst (all in
-//!   one instant) for exactly a minute.
+//! * at most `L` hits pass in any 60-second period;
+//! * a hit counts for at most one minute plus one slice, and an instantaneous burst for exactly one
+//!   minute.
 //!
-//! Only the sum counts, so what other nodes have counted is added to it where a hit is judged
-//! ([`SlidingWindow::hit_beside`]).
+//! Only the sum matters, so other nodes' hits are simply added when a hit is checked
+//! ([`SlidingWindow::hit_with_remote`]).
 
 use std::time::Duration;
 
-/// What the window covers.
+/// Length of the window.
 pub const WINDOW_MS: u64 = 60_000;
-/// What one slice covers: the coarseness of forgetting.
+/// Length of one slice, which is the granularity of expiry.
 pub const SLICE_MS: u64 = 5_000;
-/// Starts lie a slice apart and no later hit is a minute old, so no more can be alive at once.
+/// Maximum number of live slices, given that their starts are at least `SLICE_MS` apart.
 pub const MAX_SLICES: usize = (WINDOW_MS / SLICE_MS) as usize + 1;
-/// Threads read the clock before they take a lock, so hits may come a little out of order. A larger
-/// step back is a clock that was set.
+/// Threads read the clock before taking a lock, so hits may be slightly out of order. A larger step
+/// back is treated as a clock adjustment.
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
-/// The first byte of a stored window.
+/// First byte of a stored window.
 const FORMAT_VERSION: u8 = 1;
 const SLICE_BYTES: usize = 8 + 2 + 4;
 
-/// Hits that were counted on other nodes: until when, in unix milliseconds, and how many.
+/// Hits counted by other nodes: expiry in Unix milliseconds, and count.
 pub type RemoteHits = (u64, u32);
 
 /// The hits of one key in the last minute.
@@ -36,40 +35,39 @@ pub struct SlidingWindow {
     slices: Vec<Slice>,
 }
 
-/// Hits close enough in time to be forgotten together.
+/// Hits that expire together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slice {
-    /// When the first hit came, in unix milliseconds.
+    /// Time of the first hit, in Unix milliseconds.
     start_ms: u64,
-    /// How long after it the last hit came; below [`SLICE_MS`].
+    /// Time from the first to the last hit; less than [`SLICE_MS`].
     span_ms: u16,
-    /// How many hits there were.
     hits: u32,
 }
 
-/// What became of a hit.
+/// The result of checking a hit against the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HitResult {
-    /// It was counted.
+    /// The hit was counted.
     Allowed {
-        /// How many more would pass at this moment.
+        /// Number of further hits that would pass right now.
         remaining: u32,
     },
-    /// It was not counted, so that a refused client does not prolong its own wait.
+    /// The hit was not counted, so that a rejected client does not prolong its own wait.
     Rejected {
-        /// When the next hit can pass, if nothing else is counted until then.
+        /// Time until the next hit can pass, if nothing else is counted meanwhile.
         retry_after: Duration,
     },
 }
 
 impl SlidingWindow {
-    /// Counts one hit, unless `limit` hits are in the window already.
+    /// Counts one hit, unless the window already has `limit` hits.
     pub fn hit(&mut self, now_ms: u64, limit: u32) -> HitResult {
         self.hit_with_remote(&[], now_ms, limit)
     }
 
-    /// Counts one hit here, unless `limit` hits are in the window and elsewhere already. `others`
-    /// are in the order in which they end.
+    /// Counts one hit, unless local and `remote` hits already total `limit`. `remote` must be
+    /// sorted by expiry.
     pub fn hit_with_remote(&mut self, remote: &[RemoteHits], now_ms: u64, limit: u32) -> HitResult {
         let now_ms = self.advance(now_ms);
         let count = self.sum().saturating_add(sum_remote_hits(remote, now_ms));
@@ -84,7 +82,7 @@ impl SlidingWindow {
         }
     }
 
-    /// Takes back the newest hit: what it was counted for turned out not to count.
+    /// Removes the newest hit, which turned out to be exempt.
     pub fn refund(&mut self, now_ms: u64) {
         self.advance(now_ms);
         let Some(newest) = self.slices.last_mut() else {
@@ -96,37 +94,37 @@ impl SlidingWindow {
         }
     }
 
-    /// The hits in the window that ends now.
+    /// Returns the number of hits in the window that ends now.
     pub fn count(&mut self, now_ms: u64) -> u32 {
         self.advance(now_ms);
         self.sum()
     }
 
-    /// Whether the key can be forgotten.
+    /// Returns whether the window is empty, so that its key can be removed.
     pub fn is_idle(&mut self, now_ms: u64) -> bool {
         self.advance(now_ms);
         self.slices.is_empty()
     }
 
-    /// When the newest hit came; nothing for an empty window.
+    /// Returns the time of the newest hit, or `None` if the window is empty.
     pub fn last_hit_ms(&self) -> Option<u64> {
         self.slices.last().map(Slice::last_ms)
     }
 
-    /// When the window will be empty, in unix milliseconds; 0 if it is.
+    /// Returns when the window will be empty, in Unix milliseconds; 0 if it already is.
     pub fn expires_ms(&self) -> u64 {
         self.slices.last().map_or(0, Slice::expires_ms)
     }
 
-    /// The hits by how long they stay in the window from now on, in milliseconds.
+    /// Returns each slice as remaining lifetime in milliseconds and hit count.
     pub fn hits_by_ttl(&mut self, now_ms: u64) -> impl Iterator<Item = (u32, u32)> {
         let now_ms = self.advance(now_ms);
         let left = move |slice: &Slice| ((slice.expires_ms() - now_ms) as u32, slice.hits);
         self.slices.iter().map(left)
     }
 
-    /// The stored form: a version byte, then each slice as start (u64), span (u16), hits (u32), all
-    /// big-endian.
+    /// Serializes the window: a version byte, then each slice as start (u64), span (u16) and hits
+    /// (u32), all big-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1 + self.slices.len() * SLICE_BYTES);
         bytes.push(FORMAT_VERSION);
@@ -138,7 +136,7 @@ impl SlidingWindow {
         bytes
     }
 
-    /// Reads a stored window; nothing if the bytes are not one that [`Self::to_bytes`] can write.
+    /// Decodes a window. Returns `None` for bytes that [`Self::to_bytes`] cannot produce.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (&FORMAT_VERSION, rest) = bytes.split_first()? else {
             return None;
@@ -159,7 +157,7 @@ impl SlidingWindow {
         (ordered && countable).then_some(Self { slices })
     }
 
-    /// Drops what has left the window, and returns the time to count at.
+    /// Drops expired slices, and returns the time at which to count a hit.
     fn advance(&mut self, now_ms: u64) -> u64 {
         let Some(last_ms) = self.last_hit_ms() else {
             return now_ms;
@@ -181,7 +179,8 @@ impl SlidingWindow {
         now_ms
     }
 
-    /// The clock was set back: the hits keep their age, or nobody would pass until it caught up.
+    /// Shifts slices after the clock was set back. Otherwise every hit would be rejected until the
+    /// clock caught up.
     fn rebase(&mut self, behind: u64) {
         self.slices.retain(|slice| slice.start_ms >= behind);
         for slice in &mut self.slices {
@@ -198,7 +197,7 @@ impl SlidingWindow {
                 return;
             }
         }
-        // Most keys hit rarely; Vec's own first guess of four slices would double their memory.
+        // Most keys are hit rarely; `Vec`'s default capacity of four would double their memory.
         if self.slices.is_empty() {
             self.slices.reserve_exact(1);
         }
@@ -221,10 +220,10 @@ impl SlidingWindow {
         let remote = remote.iter().copied().filter(|it| is_unexpired(it, now_ms));
         let (mut own, mut remote) = (own.rev(), remote.rev());
         let (mut last_own, mut last_other) = (own.next(), remote.next());
-        // From the last to end backwards: the first of which there is no room for has to end.
+        // Walk backwards from the last expiry. The entry that reaches the limit must expire before
+        // a retry.
         let mut total = 0_u32;
-        // Only a limit of nothing is never met; the caller then waits a whole window for its
-        // answer.
+        // The default applies only to a limit of 0, for which the caller waits a whole window.
         let mut at = now_ms + WINDOW_MS;
         while let Some((ends_ms, hits)) = last_own.max(last_other) {
             total = total.saturating_add(hits);
@@ -242,14 +241,14 @@ impl SlidingWindow {
     }
 }
 
-/// How many hits elsewhere count now.
+/// Sums the remote hits that have not expired.
 pub fn sum_remote_hits(remote: &[RemoteHits], now_ms: u64) -> u32 {
     let counting = remote.iter().filter(|it| is_unexpired(it, now_ms));
     counting.fold(0, |sum, it| sum.saturating_add(it.1))
 }
 
-/// Whether hits elsewhere count now. None can end later than a window from now, unless the clock
-/// was set back; then they are forgotten rather than held for ever.
+/// Returns whether remote hits still count. An expiry more than a window ahead means that the clock
+/// was set back; such hits are ignored rather than counted indefinitely.
 fn is_unexpired((until_ms, _): &RemoteHits, now_ms: u64) -> bool {
     (now_ms..=now_ms + WINDOW_MS + CLOCK_TOLERANCE_MS).contains(until_ms) && *until_ms > now_ms
 }
@@ -357,7 +356,7 @@ mod tests {
         );
     }
 
-    /// Pauses between hits: bursts, trickles and silences.
+    /// Generates gaps between hits: bursts, trickles and long silences.
     fn pauses() -> impl Strategy<Value = Vec<u64>> {
         let pause = prop_oneof![0..20_u64, 0..2_000_u64, 0..20_000_u64, 50_000..70_000_u64];
         vec(pause, 1..300)

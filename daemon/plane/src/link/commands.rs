@@ -1,4 +1,4 @@
-//! What a backend asks for, carried out in its order.
+//! Executes a linked server's requests in order.
 
 use std::{
     ops::ControlFlow,
@@ -24,23 +24,23 @@ use crate::{
     relay::{Relay, linked_servers::ServerMessage},
 };
 
-/// How long answers of clients may take from a peer to the backend.
+/// Time reserved for acknowledgements to travel from a peer to the server.
 const PEER_ACK_TRANSIT_MARGIN: Duration = Duration::from_millis(200);
 
-/// Carries out what one backend asks for.
+/// Executes the requests of one linked server.
 pub(super) struct RequestHandler<H> {
     local: Arc<LocalNode>,
     relay: Arc<Relay>,
     server: Arc<LinkedServer>,
-    /// The shard whose thread serves the link.
+    /// The thread that serves the link.
     link_thread: H,
-    /// When it was last complained of, so that one that goes on and on does not fill the log.
+    /// Time of the last warning, for throttling the log.
     last_warned_at: Option<Instant>,
-    /// What it asks of clients, up to the next emit.
+    /// Commands batched until the next emit.
     client_commands: Vec<(ClientNumber, ClientCommand)>,
-    /// What it says has one order.
+    /// Preserves the order of the server's emits.
     order: EmitOrder,
-    /// The number of a room of which not all peers have heard in time.
+    /// An interest announcement that some peer did not acknowledge in time.
     unacked_interest_seq: Option<u64>,
 }
 
@@ -63,8 +63,8 @@ impl<H: LinkThread> RequestHandler<H> {
         }
     }
 
-    /// Carries out one message; a break is the backend's goodbye. Waits while there is more than the
-    /// clients' shards can take.
+    /// Executes one batch, waiting while shards are overloaded. Returns `Break` if the server sent
+    /// `bye`.
     pub(super) async fn execute(&mut self, requests: Vec<ServerRequest>) -> ControlFlow<()> {
         self.announce_joins(&requests).await;
         for requests in requests {
@@ -119,7 +119,7 @@ impl<H: LinkThread> RequestHandler<H> {
                     self.relay.send_to_servers(&self.local, &message);
                 }
                 ServerRequest::Done { count } => {
-                    // What it said to that belongs to it.
+                    // Apply the server's replies before releasing the messages that caused them.
                     self.flush_client_commands().await;
                     let limit = self.local.linked_servers.settings.max_queue_bytes;
                     let clients = self.server.acknowledge(count, limit);
@@ -166,10 +166,11 @@ impl<H: LinkThread> RequestHandler<H> {
         }
     }
 
-    /// Tells the peers of the rooms that clients are to join. Whoever hears what follows may answer it at
-    /// another node, and is to reach them. A peer that does not listen holds a backend up only once.
+    /// Announces the rooms that a batch joins and waits for peers to acknowledge them. A recipient
+    /// of a later request may react by emitting to those rooms on another node. An unresponsive
+    /// peer delays a server only once.
     async fn announce_joins(&mut self, requests: &[ServerRequest]) {
-        /// Between live nodes it takes a millisecond.
+        /// Healthy peers acknowledge within a millisecond.
         const PEER_ACK_TIMEOUT: Duration = Duration::from_millis(100);
         let peers = &self.relay.peers;
         let joins = requests.iter().filter_map(|requests| match requests {
@@ -212,7 +213,7 @@ impl<H: LinkThread> RequestHandler<H> {
             return;
         };
         request.local = scope.local_only;
-        // The backend itself looks at the clock: by then the answers of peers must be there.
+        // The server enforces the timeout itself, so peers must finish early enough to report back.
         let peer_timeout = ack_timeout - (ack_timeout / 10).min(PEER_ACK_TRANSIT_MARGIN);
         let pending = self.relay.emit_with_ack_skipping_nodes(
             &self.local,
@@ -240,7 +241,7 @@ impl<H: LinkThread> RequestHandler<H> {
         });
     }
 
-    /// An emit as the switchboard takes it.
+    /// Converts a server's emit for the hub. Returns `None` if its packet is not an event.
     fn emit_request(&mut self, emit: Emit) -> Option<(EmitRequest, EmitScope)> {
         let Emit {
             nsp,
@@ -288,7 +289,7 @@ impl<H: LinkThread> RequestHandler<H> {
     }
 }
 
-/// Waits until the histories of recoverable rooms have an emit.
+/// Waits for an emit's commit, and logs a failure.
 async fn log_commit_failure(pending: PendingEmit) {
     if let Err(error) = pending.committed().await {
         tracing::warn!(%error, "an emit of a backend was not kept");

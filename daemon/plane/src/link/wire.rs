@@ -1,5 +1,7 @@
-//! PURE: what is said on a link, as MessagePack. A message is a list of words in order; a word is a map
-//! with one entry, its name and its fields.
+//! PURE: the link's MessagePack encoding.
+//!
+//! Each WebSocket message is a batch: an array of link messages, in order. A link message is a map
+//! with one entry, from its name to its fields.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -16,41 +18,41 @@ use crate::{
     linked_servers::message::{self, ConnectionInfo, ToServer},
 };
 
-/// The newest protocol that is spoken here. All before it are, too.
+/// The newest supported protocol version. All earlier versions are supported too.
 pub(super) const PROTOCOL_VERSION: u32 = 2;
 
-/// What a backend must know of the node.
+/// The node's first message to a linked server.
 #[derive(Clone, Debug, Serialize)]
 pub struct Hello {
-    /// The newest protocol that the node speaks.
+    /// The newest protocol version that the node supports.
     protocol: u32,
-    /// The node's name.
+    /// Node name.
     node: String,
-    /// Its version.
+    /// Software version of the node.
     version: &'static str,
-    /// Where clients reach it.
+    /// The node's public listener.
     public: PublicEndpoint,
 }
 
-/// Where clients reach a node, seen from this machine.
+/// The node's public listener, as seen from this machine.
 #[derive(Clone, Debug, Serialize)]
 pub struct PublicEndpoint {
-    /// The port.
+    /// TCP port.
     pub port: u16,
-    /// The path of Socket.IO.
+    /// URL path of Socket.IO.
     pub path: String,
-    /// Whether it speaks TLS.
+    /// Whether the listener uses TLS.
     pub secure: bool,
-    /// A name that its certificate is for, if it is known.
+    /// A host name that its certificate is valid for, if known.
     pub name: Option<String>,
-    /// The proxies that are believed about where a request comes from.
+    /// Proxies that are trusted to report client addresses.
     pub trusted_proxies: Vec<String>,
-    /// The header in which they name the client, or `auto`.
+    /// Header in which those proxies report the client address, or `auto`.
     pub client_ip_header: String,
 }
 
 impl Hello {
-    /// What the node of this name says.
+    /// Creates the greeting of the named node.
     pub fn new(node: &str, public: PublicEndpoint) -> Self {
         Self {
             protocol: PROTOCOL_VERSION,
@@ -61,10 +63,10 @@ impl Hello {
     }
 }
 
-/// What a backend is told.
+/// Serializes a `ToServer` in the wire format.
 struct OutboundMessage<'a>(&'a ToServer);
 
-/// Writes a word: its name, then its fields with theirs.
+/// Serializes a link message from its name and `field => value` pairs.
 macro_rules! message {
     ($to:ident, $name:expr, $($field:expr => $value:expr),+) => {{
         let mut word = $to.serialize_struct_variant("", 0, $name, [$($field),+].len())?;
@@ -128,7 +130,8 @@ impl Serialize for OutboundMessage<'_> {
     }
 }
 
-/// What a client showed, behind the number of a question or of the client.
+/// Serializes a message that describes a connection. `number` is a request id or a client number,
+/// stored under `key`.
 fn serialize_connection<S: Serializer>(
     to: S,
     name: &'static str,
@@ -148,7 +151,7 @@ fn serialize_connection<S: Serializer>(
     )
 }
 
-/// Bytes, which serde would take for numbers.
+/// Serializes as MessagePack binary rather than as an array of integers.
 struct Bin<'a>(&'a [u8]);
 
 impl Serialize for Bin<'_> {
@@ -157,7 +160,7 @@ impl Serialize for Bin<'_> {
     }
 }
 
-/// A packet: its text, then its attachments.
+/// Serializes a packet as an array of its text and its attachments.
 struct PacketParts<'a>(&'a message::Packet);
 
 impl Serialize for PacketParts<'_> {
@@ -172,14 +175,14 @@ impl Serialize for PacketParts<'_> {
     }
 }
 
-/// The first message.
+/// Encodes the batch that opens a link.
 pub(super) fn hello(hello: &Hello) -> Bytes {
     let mut bytes = Vec::new();
     write(&mut bytes, &HashMap::from([("hello", hello)]));
     encode_array(1, &bytes)
 }
 
-/// Words as messages, each of about so many bytes.
+/// Encodes messages into batches of about `size` bytes each.
 pub(super) fn outbound_messages(words: &[Arc<ToServer>], size: usize) -> Vec<Bytes> {
     let mut messages = Vec::new();
     let (mut bytes, mut count) = (Vec::new(), 0);
@@ -205,7 +208,7 @@ fn write(bytes: &mut Vec<u8>, message: &impl Serialize) {
         .expect("memory takes all, and MessagePack all of these types");
 }
 
-/// A list of so many words.
+/// Prefixes `count` encoded messages with an array header.
 fn encode_array(count: u32, messages: &[u8]) -> Bytes {
     /// MessagePack's `array 32`.
     const ARRAY_32: u8 = 0xdd;
@@ -214,24 +217,24 @@ fn encode_array(count: u32, messages: &[u8]) -> Bytes {
         .into()
 }
 
-/// What a backend asks for.
+/// A message from a linked server.
 #[derive(Debug, Deserialize, PartialEq)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ServerRequest {
-    /// Who it is.
+    /// Identifies the server; must be its first message.
     Ready(Ready),
-    /// It takes clients from here on.
+    /// The server accepts clients from now on.
     Take {},
-    /// It is asked from here on before they connect.
+    /// The server vets clients before they connect, from now on.
     Judge {},
-    /// What becomes of one.
+    /// The server's verdict on a connecting client.
     Verdict {
         #[serde(rename = "q")]
         request_id: u64,
-        /// By what the backend knows the client again.
+        /// Token by which the server recognizes the client later.
         #[serde(default)]
         token: String,
-        /// If it is refused.
+        /// HTTP status, if the client is rejected.
         #[serde(default)]
         status: Option<u16>,
         #[serde(default)]
@@ -277,7 +280,7 @@ pub(super) enum ServerRequest {
     Ask {
         #[serde(rename = "q")]
         request_id: u64,
-        /// Milliseconds.
+        /// Acknowledgement timeout in milliseconds.
         #[serde(default)]
         timeout: Option<u64>,
         emit: Emit,
@@ -288,16 +291,16 @@ pub(super) enum ServerRequest {
         #[serde(deserialize_with = "bytes")]
         body: Bytes,
     },
-    /// It has dealt with so many more of the words that it was told.
+    /// The server has processed `count` more of the node's messages.
     Done {
         #[serde(rename = "n")]
         count: u64,
     },
-    /// It takes no more clients; others get those that it has.
+    /// The server is leaving; its clients fail over.
     Bye {},
 }
 
-/// Who a backend is. What it does not say is as in protocol 1.
+/// A server's identity and options. Omitted fields default to the behaviour of protocol 1.
 #[derive(Debug, Deserialize, PartialEq)]
 pub(super) struct Ready {
     pub(super) protocol: u32,
@@ -308,11 +311,11 @@ pub(super) struct Ready {
     pub(super) application: String,
     #[serde(default)]
     pub(super) path: Option<String>,
-    /// Whether its clients go on with another when it is gone.
+    /// Whether its clients fail over to another server when it is lost.
     #[serde(default = "yes")]
     #[serde(rename = "survive")]
     pub(super) supports_failover: bool,
-    /// Whether it takes clients before it says so.
+    /// Whether it accepts clients without first sending `take`.
     #[serde(default = "yes")]
     #[serde(rename = "takes")]
     pub(super) accepts_clients: bool,
@@ -322,11 +325,11 @@ fn yes() -> bool {
     true
 }
 
-/// An event for rooms.
+/// A server's emit to rooms.
 #[derive(Debug, Deserialize, PartialEq)]
 pub(super) struct Emit {
     pub(super) nsp: String,
-    /// Everybody, if there are none.
+    /// Target rooms; empty for the whole namespace.
     #[serde(default, deserialize_with = "names_of")]
     pub(super) rooms: Vec<String>,
     #[serde(default, deserialize_with = "names_of")]
@@ -336,23 +339,24 @@ pub(super) struct Emit {
     #[serde(deserialize_with = "packet")]
     #[serde(rename = "p")]
     pub(super) packet: message::Packet,
-    /// For this node's clients only.
+    /// Deliver only to this node's clients.
     #[serde(default)]
     #[serde(rename = "near")]
     pub(super) local_only: bool,
-    /// Nodes that hear it from the backend itself.
+    /// Nodes that get the emit directly from the server.
     #[serde(default)]
     #[serde(rename = "skip")]
     pub(super) skip_nodes: Vec<String>,
 }
 
-/// Lists and maps within one another that are read. Words have five levels; what is unknown may have more.
+/// Maximum nesting of arrays and maps. Known messages have five levels; unknown fields may have
+/// more.
 const MAX_NESTING_DEPTH: usize = 100;
 
-/// Reads a message.
+/// Decodes a batch from a server.
 pub(super) fn read(bytes: &[u8]) -> Result<Vec<ServerRequest>, rmp_serde::decode::Error> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    // Each takes room on the thread's stack.
+    // Each level uses stack space.
     reader.set_max_depth(MAX_NESTING_DEPTH);
     Vec::deserialize(&mut reader)
 }
@@ -361,7 +365,7 @@ fn bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> 
     Part::deserialize(deserializer).map(Bytes::from)
 }
 
-/// Names of rooms.
+/// Deserializes a list of room names leniently.
 fn names_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let names = Vec::<LenientRoomName>::deserialize(deserializer)?.into_iter();
     Ok(names.map(|LenientRoomName(name)| name).collect())
@@ -392,10 +396,11 @@ fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<message::Packet,
     deserializer.deserialize_seq(PacketParts)
 }
 
-/// What a server in JavaScript takes for a room's name. Many have numbers, some nothing by mistake; a text
-/// that a client said may end within a character, which MessagePack's library there writes as bytes that
-/// are no UTF-8. None of it is to break the link: what can be no name becomes the empty one, which is
-/// refused.
+/// Any value that a JavaScript server may pass as a room name.
+///
+/// Many servers use numbers, and some pass `undefined` by mistake. A client's string may end in a
+/// lone surrogate, which the JavaScript MessagePack library writes as invalid UTF-8. None of these
+/// may break the link: an unusable value becomes the empty name, which is rejected later.
 struct LenientRoomName(String);
 
 impl<'de> Deserialize<'de> for LenientRoomName {
@@ -458,7 +463,7 @@ impl<'de> Deserialize<'de> for LenientRoomName {
     }
 }
 
-/// One part of a packet.
+/// One element of an encoded packet: its text or an attachment.
 enum Part {
     Text(String),
     Bytes(Bytes),
@@ -505,7 +510,7 @@ mod tests {
 
     use super::*;
 
-    /// As a backend in another language would write it.
+    /// Encodes `value` as a server in another language would.
     fn written(value: &serde_json::Value) -> Vec<u8> {
         rmp_serde::to_vec_named(value).unwrap()
     }
@@ -554,8 +559,8 @@ mod tests {
         assert_eq!(messages, expected);
     }
 
-    /// Of @msgpack/msgpack 3.1: `encode([{ join: { c: 1, nsp: "/", rooms: ["a\ud83d", 42, undefined, new
-    /// Date(0), [1], {}, 0.5] } }])`.
+    /// The input is from @msgpack/msgpack 3.1: `encode([{ join: { c: 1, nsp: "/", rooms:
+    /// ["a\ud83d", 42, undefined, new Date(0), [1], {}, 0.5] } }])`.
     #[test]
     fn any_javascript_value_decodes_as_a_room_name() {
         let bytes =
@@ -606,7 +611,7 @@ mod tests {
             let attachments = attachments.into_iter().map(Bytes::from).collect();
             let packet = message::Packet { text, attachments };
             let queued = [Arc::new(ToServer::Packet(7, packet.clone()))];
-            // A backend may say the same.
+            // `packet` has the same format in both directions.
             let read = read(&outbound_messages(&queued, 100)[0]).unwrap();
             prop_assert_eq!(read, [ServerRequest::Packet { client: 7, packet, volatile: false }]);
         }
@@ -625,7 +630,7 @@ mod tests {
                 { "bye": {} },
             ])))),
         ) {
-            /// What serde takes at once for each list that says how long it is.
+            /// Memory that serde preallocates for lists from their declared length.
             const SERDE_PREALLOC_BYTES: usize = 4 << 20;
             for bytes in [arbitrary, messages] {
                 assert_memory_bound_with_base(SERDE_PREALLOC_BYTES, 60, &bytes, || read(&bytes).is_ok());

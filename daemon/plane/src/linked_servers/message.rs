@@ -1,5 +1,7 @@
-//! What is said between clients and backends. A packet is Socket.IO's: its text without Engine.IO's type
-//! before it, and the attachments that belong to it.
+//! Messages between shards and linked servers.
+//!
+//! A packet here is a Socket.IO packet: its text without the Engine.IO type prefix, and its
+//! attachments.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,111 +13,112 @@ use crate::{
     protocol::reason::{Reason, Transport},
 };
 
-/// Names a client towards backends; the low bits are its shard. JavaScript can count so far.
+/// Identifies a connection on the link. The low bits are its shard; the value fits a JavaScript
+/// number.
 pub type ClientNumber = u64;
 
 const SHARD_BITS: u32 = 6;
 
-/// The name of a shard's client.
+/// Combines a counter and a shard index into a client number.
 pub(super) fn client(number: u64, shard: usize) -> ClientNumber {
     number << SHARD_BITS | shard as u64
 }
 
-/// The shard of a client.
+/// Returns the shard that owns a client.
 pub fn shard_of(client: ClientNumber) -> usize {
     (client & ((1 << SHARD_BITS) - 1)) as usize
 }
 
-/// A packet with its attachments.
+/// A Socket.IO packet with its attachments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packet {
-    /// Its text.
+    /// The encoded packet, without the Engine.IO type prefix.
     pub text: String,
-    /// The bytes that placeholders in it stand for.
+    /// Binary attachments that placeholders in `text` refer to.
     pub attachments: Vec<Bytes>,
 }
 
-/// A client in a namespace, or on its way there.
+/// Description of a connected or connecting socket, as sent to a linked server.
 #[derive(Clone, Debug)]
 pub struct LinkedSocketInfo {
-    /// Its connection.
+    /// The socket's connection.
     pub client: ClientNumber,
-    /// The namespace.
+    /// Namespace name.
     pub namespace: Arc<str>,
-    /// The socket's id.
+    /// Socket id.
     pub id: Arc<str>,
-    /// Who it is, if the node knows.
+    /// The authenticated user, if any.
     pub user: Option<Arc<str>>,
-    /// Its CONNECT payload.
+    /// Payload of the CONNECT packet.
     pub auth: Option<Box<RawValue>>,
-    /// Rooms that it is in.
+    /// Rooms that the socket is in.
     pub rooms: Vec<Arc<str>>,
-    /// Whether it was recovered: it has the id and the rooms that it had before.
+    /// Whether the socket was recovered with its previous id and rooms.
     pub recovered: bool,
-    /// Whether it is in already, by the word of an earlier backend.
+    /// Whether an earlier server already admitted the socket.
     pub resumed: bool,
-    /// What that has kept with it.
+    /// The `socket.data` that the earlier server stored.
     pub data: Option<Bytes>,
 }
 
-/// What a client showed, and what carries it.
+/// A connection's handshake and transport, as sent to a linked server.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// Its handshake.
+    /// The client's handshake.
     pub handshake: Arc<Handshake>,
-    /// What carries its connection.
+    /// The current transport.
     pub transport: Transport,
 }
 
-/// What a backend is told.
+/// A message from the node to a linked server.
 #[derive(Debug)]
 pub enum ToServer {
-    /// A client is about to connect: may it?
+    /// Asks whether a client may connect. Carries the request id.
     VerdictRequest(u64, ConnectionInfo),
-    /// It has a new client.
+    /// A connection was assigned to the server.
     Open(ClientNumber, ConnectionInfo),
-    /// A client asks for a namespace, or is in it.
+    /// A socket requests a namespace, or is already in it after a failover.
     Connect(Box<LinkedSocketInfo>),
-    /// A client said something.
+    /// A client sent a packet.
     Packet(ClientNumber, Packet),
-    /// A client has changed over to a WebSocket.
+    /// A client upgraded to WebSocket.
     Upgraded(ClientNumber),
-    /// Somebody else put a socket into rooms.
+    /// A socket was added to rooms by something other than this server.
     Joined(ClientNumber, Arc<str>, Vec<Arc<str>>),
-    /// Somebody else took a socket out of rooms.
+    /// A socket was removed from rooms by something other than this server.
     Left(ClientNumber, Arc<str>, Vec<Arc<str>>),
-    /// A socket is out of its namespace.
+    /// A socket left its namespace.
     Disconnected {
-        /// Its connection.
+        /// The socket's connection.
         client: ClientNumber,
-        /// The namespace.
+        /// Namespace name.
         namespace: Arc<str>,
-        /// Why.
+        /// Disconnect reason.
         reason: Reason,
-        /// What it was, if there was no backend to know of it.
+        /// The socket's last state, for replay to a server that never saw it.
         snapshot: Option<Box<LinkedSocketInfo>>,
     },
-    /// A connection has ended.
+    /// A connection was closed.
     Closed {
-        /// Its name.
+        /// The connection.
         client: ClientNumber,
-        /// Why.
+        /// Close reason.
         reason: Reason,
-        /// What it was, if there was no backend to know of it.
+        /// The connection's details, for replay to a server that never saw it.
         snapshot: Option<ConnectionInfo>,
     },
-    /// So many clients got the question of this number.
+    /// The number of clients that received the emit with this request id.
     AckCount(u64, usize),
-    /// A client has answered such a question.
+    /// A client acknowledged the emit with this request id.
     Ack(u64, Packet),
-    /// Another backend, which is named, says something.
+    /// A message from another linked server, with that server's id.
     Relayed(Arc<str>, Bytes),
-    /// Another backend is gone.
+    /// The linked server with this id was lost.
     ServerLost(Arc<str>),
 }
 
 impl ToServer {
-    /// The client that it is about.
+    /// Returns the client that the message is about, if any.
     pub(crate) fn client(&self) -> Option<ClientNumber> {
         match self {
             Self::Connect(socket) => Some(socket.client),
@@ -134,7 +137,7 @@ impl ToServer {
         }
     }
 
-    /// Bytes of a client's packet.
+    /// Returns the size in bytes of a client packet, or 0 for other messages.
     pub(super) fn packet_len(&self) -> usize {
         match self {
             Self::Packet(_, Packet { text, attachments }) => {
@@ -145,29 +148,30 @@ impl ToServer {
     }
 }
 
-/// What a backend asks of one client.
+/// A linked server's command for one client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ClientCommand {
-    /// To be sent this. CONNECT, CONNECT_ERROR and DISCONNECT also mean what they say.
+    /// Sends a packet. CONNECT, CONNECT_ERROR and DISCONNECT also admit, reject and disconnect the
+    /// socket.
     Packet {
-        /// What.
+        /// The packet to send.
         packet: Packet,
-        /// Whether it may be dropped if the client cannot take it now.
+        /// Whether the packet may be dropped if the client is not writable.
         volatile: bool,
     },
-    /// To be closed.
+    /// Closes the connection.
     Close,
-    /// To be put into rooms.
+    /// Adds the socket of a namespace to rooms.
     Join(String, Vec<String>),
-    /// To be taken out of rooms.
+    /// Removes the socket of a namespace from rooms.
     Leave(String, Vec<String>),
-    /// That something is kept with its socket in a namespace.
+    /// Stores `socket.data` for the socket of a namespace.
     SetData(String, Bytes),
 }
 
 impl ClientCommand {
-    /// Whether a client is to have the events before it first. Answers, and letting clients in,
-    /// cannot wait for a disk.
+    /// Returns whether the command must wait for the server's earlier emits. Acknowledgements and
+    /// CONNECT replies must not wait for the disk.
     pub(crate) fn is_ordered_after_emits(&self) -> bool {
         match self {
             Self::Packet { packet, .. } => packet.text.starts_with(['1', '2', '5']),
@@ -176,7 +180,7 @@ impl ClientCommand {
         }
     }
 
-    /// Whether it may put a client into rooms. Letting it in does, too.
+    /// Returns whether the command may add a socket to rooms, which admitting it also does.
     pub(crate) fn may_join_rooms(&self) -> bool {
         match self {
             Self::Packet { packet, .. } => packet.text.starts_with('0'),
@@ -186,5 +190,5 @@ impl ClientCommand {
     }
 }
 
-/// An emit of a backend that asks for acknowledgements waits for them so long, if it does not say.
+/// Acknowledgement timeout for a linked server's emit that specifies none.
 pub const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
-//! PURE: what waits for a backend, and what it was given and has not dealt with yet.
+//! PURE: the outbound queue of a linked server, with the byte accounting for backpressure.
 //!
-//! What it was given stays until the backend says that it has dealt with it: if it is lost before,
-//! another gets it.
+//! A sent message stays queued until the server acknowledges it, so that it can be replayed to
+//! another server after a failover.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -11,18 +11,18 @@ use std::{
 
 use super::message::{ClientNumber, ToServer};
 
-/// The part of all bytes that one client may have waiting.
+/// One client may use at most the queue's byte limit divided by this.
 const CLIENT_SHARE_DIVISOR: usize = 8;
 
-/// Words in order.
+/// Unsent and unacknowledged messages, in order.
 #[derive(Debug, Default)]
 pub(super) struct MessageQueue {
     in_flight: VecDeque<QueuedMessage>,
     unsent: VecDeque<QueuedMessage>,
-    /// Bytes of clients' packets in both.
+    /// Bytes of client packets in `in_flight` and `unsent`.
     bytes: usize,
     bytes_by_client: HashMap<ClientNumber, usize>,
-    /// Clients that wait for room.
+    /// Clients that are paused until the queue has space.
     paused_clients: HashSet<ClientNumber>,
 }
 
@@ -37,17 +37,18 @@ impl MessageQueue {
         self.in_flight.is_empty() && self.unsent.is_empty()
     }
 
-    /// Words that are not dealt with.
+    /// Returns the number of unacknowledged messages, sent or not.
     pub(super) fn len(&self) -> usize {
         self.in_flight.len() + self.unsent.len()
     }
 
-    /// Bytes of clients' packets.
+    /// Returns the bytes of queued client packets.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether a client may say more, given so many bytes for all; else [`Queue::have_room`] will name it.
+    /// Returns whether `client` may send more under a total of `limit` bytes. If not, records it as
+    /// paused, for `take_resumable` to return later.
     pub(super) fn check_capacity(&mut self, client: ClientNumber, limit: usize) -> bool {
         let has_space = limit == 0
             || self.bytes_of(client) <= limit / CLIENT_SHARE_DIVISOR && self.bytes <= limit;
@@ -57,8 +58,8 @@ impl MessageQueue {
         has_space
     }
 
-    /// Takes out the clients that waited for room and have it: once half of it is free, so that they do not
-    /// come back with each word.
+    /// Removes and returns the paused clients that may resume. The low watermark is half the limit,
+    /// so that clients do not pause again after every message.
     pub(super) fn take_resumable(&mut self, limit: usize) -> Vec<ClientNumber> {
         if self.paused_clients.is_empty() || self.bytes > limit / 2 {
             return Vec::new();
@@ -86,14 +87,14 @@ impl MessageQueue {
         self.unsent.push_back(QueuedMessage { message, queued_at });
     }
 
-    /// Gives all that waits.
+    /// Returns all unsent messages and marks them as in flight.
     pub(super) fn take_unsent(&mut self) -> Vec<Arc<ToServer>> {
         let messages = self.unsent.iter().map(|it| it.message.clone()).collect();
         self.in_flight.append(&mut self.unsent);
         messages
     }
 
-    /// The first of what was given are dealt with; since when each waited.
+    /// Removes the oldest `count` in-flight messages and returns when each was queued.
     pub(super) fn acknowledge(&mut self, count: u64) -> Vec<Instant> {
         let count = usize::try_from(count).unwrap_or(usize::MAX);
         let acked: Vec<_> = self
@@ -104,7 +105,7 @@ impl MessageQueue {
         acked.into_iter().map(|it| it.queued_at).collect()
     }
 
-    /// Takes out some of all, in order.
+    /// Removes and returns the selected messages, in order.
     pub(super) fn remove(&mut self, is_selected: impl Fn(&ToServer) -> bool) -> Vec<Arc<ToServer>> {
         let mut removed = Vec::new();
         for queue in [&mut self.in_flight, &mut self.unsent] {
@@ -122,7 +123,7 @@ impl MessageQueue {
         removed
     }
 
-    /// Forgets what has waited since before that.
+    /// Drops messages that were queued earlier than `before`.
     pub(super) fn drop_older_than(&mut self, before: Instant) {
         for queue in [&mut self.in_flight, &mut self.unsent] {
             let old = queue.iter().take_while(|it| it.queued_at < before).count();
@@ -253,7 +254,7 @@ mod tests {
     }
 
     proptest! {
-        /// Bytes are counted exactly, whatever is done.
+        /// The total and per-client byte counts stay exact under any sequence of operations.
         #[test]
         fn byte_counts_match_queued_messages(steps in proptest::collection::vec((0u8..4, 0u64..3, 0usize..5), 0..60)) {
             let now = Instant::now();

@@ -1,4 +1,4 @@
-//! PURE: what a backend that is gone has not dealt with, as the next one is told of it.
+//! PURE: rebuilds a lost server's unacknowledged messages for its successor.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -7,13 +7,16 @@ use std::{
 
 use super::message::{LinkedSocketInfo, ToServer};
 
-/// What is said of one client that has these sockets. Those that are gone come once more, so that what they
-/// said has somebody to hear it.
+/// Returns the messages that bring a successor up to date on one client, given its current
+/// `sockets` and the unacknowledged `messages`.
+///
+/// Sockets that have since disconnected are connected again first, so that their packets have a
+/// handler.
 pub(crate) fn replay(
     sockets: Vec<LinkedSocketInfo>,
     messages: Vec<Arc<ToServer>>,
 ) -> Vec<Arc<ToServer>> {
-    // One after the other in each namespace.
+    // The successive sockets of each namespace, oldest first.
     let mut sockets_in: BTreeMap<Arc<str>, VecDeque<Box<LinkedSocketInfo>>> = BTreeMap::new();
     let gone = messages.iter().filter_map(|message| match &**message {
         ToServer::Disconnected { snapshot, .. } => snapshot.clone(),
@@ -41,7 +44,7 @@ pub(crate) fn replay(
                 replayed.push(message);
                 replayed.extend(next.map(connect));
             }
-            // Sockets are told of as they are now.
+            // Already reflected in the sockets' current state.
             _ => {}
         }
     }

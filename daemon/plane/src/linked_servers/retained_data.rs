@@ -1,4 +1,4 @@
-//! PURE: what backends kept with clients that are gone and may come back.
+//! PURE: a bounded cache of the `socket.data` of disconnected clients that may recover.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -7,13 +7,13 @@ use std::{
 
 use bytes::Bytes;
 
-/// Bytes that all of them may take up. Those that left first are forgotten first.
+/// Maximum size of the cache. The oldest entries are evicted first.
 const MAX_TOTAL_BYTES: usize = 16 << 20;
 
-/// Bytes of one without data.
+/// Bytes charged for an entry in addition to its data.
 const ENTRY_OVERHEAD_BYTES: usize = 200;
 
-/// By their sockets' ids.
+/// `socket.data` by socket id, in insertion order.
 #[derive(Debug, Default)]
 pub(super) struct RetainedData {
     seq_by_id: HashMap<Arc<str>, u64>,
@@ -27,7 +27,7 @@ fn entry_size(data: Option<&Bytes>) -> usize {
 }
 
 impl RetainedData {
-    /// A client leaves.
+    /// Stores a disconnected client's data, and evicts old entries if the cache is full.
     pub(super) fn insert(&mut self, id: Arc<str>, data: Option<Bytes>) {
         self.remove(&id);
         self.bytes += entry_size(data.as_ref());
@@ -42,7 +42,8 @@ impl RetainedData {
         }
     }
 
-    /// It is here again: what was kept, which may be nothing. `None` if that is not known any more.
+    /// Removes and returns a client's data, which may itself be `None`. The outer `None` means that
+    /// there is no entry.
     pub(super) fn remove(&mut self, id: &str) -> Option<Option<Bytes>> {
         let seq = self.seq_by_id.remove(id)?;
         let (_, data) = self.entries.remove(&seq)?;

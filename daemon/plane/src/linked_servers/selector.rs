@@ -1,21 +1,21 @@
-//! PURE: which of the linked servers a client is for.
+//! PURE: chooses the linked server for a client.
 
 use std::sync::Arc;
 
 use super::{LinkedServer, ServerInfo};
 use crate::handler::Handshake;
 
-/// The header by which the port of an application names its server.
+/// Header with the id of the server whose own port received the request.
 const SERVER_HEADER: &str = "tidings-server";
 
-/// The header that names the application of that server.
+/// Header with that server's application name.
 const APPLICATION_HEADER: &str = "tidings-application";
 
-/// The header by which that server knows the client again.
+/// Header with the token by which that server recognizes the client.
 const REQUEST_HEADER: &str = "tidings-request";
 
 impl LinkedServer {
-    /// Headers of a request that lead its client to this backend, which knows it by a token.
+    /// Returns the request headers that route a client to this server and identify it by `token`.
     pub fn routing_headers(&self, token: String) -> Vec<(String, String)> {
         let ServerInfo {
             id, application, ..
@@ -31,7 +31,8 @@ impl LinkedServer {
     }
 }
 
-/// Whether a request was judged at a server's own port. That looks at the token later.
+/// Returns whether the request was already vetted on a server's own port. That server checks the
+/// token later.
 pub(super) fn has_request_token(handshake: &Handshake) -> bool {
     header(handshake, REQUEST_HEADER).is_some()
 }
@@ -42,19 +43,19 @@ fn header<'a>(handshake: &'a Handshake, name: &str) -> Option<&'a str> {
     found.map(|(_, value)| &**value)
 }
 
-/// What is known of the server that a client wants.
+/// Routing hints that determine a client's server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ServerSelector<'a> {
-    /// It came to the port of this one.
+    /// Id of the server whose port the client connected to.
     server: Option<&'a str>,
-    /// It is for any server of this application.
+    /// Application that the server must belong to.
     application: Option<&'a str>,
-    /// The path of its request.
+    /// URL path of the client's request.
     path: Option<&'a str>,
 }
 
 impl<'a> ServerSelector<'a> {
-    /// What a handshake tells.
+    /// Reads the hints from a client's handshake.
     pub(crate) fn from_handshake(handshake: &'a Handshake) -> Self {
         let url = handshake.url.as_deref();
         let server = header(handshake, SERVER_HEADER);
@@ -65,7 +66,8 @@ impl<'a> ServerSelector<'a> {
         }
     }
 
-    /// The same for a client that this server had: only its own application knows it.
+    /// Restricts the selector to the application of `previous`, because only that application knows
+    /// the client.
     pub(crate) fn for_failover_from(self, previous: &'a LinkedServer) -> Self {
         let known = previous.number != 0;
         let application = known.then_some(&*previous.info.application);
@@ -75,7 +77,7 @@ impl<'a> ServerSelector<'a> {
         }
     }
 
-    /// The best of these, and of several the one with the fewest clients.
+    /// Returns the best match among `servers`; ties go to the one with the fewest clients.
     pub(super) fn choose<'b>(
         &self,
         servers: &'b [Arc<LinkedServer>],
@@ -100,7 +102,7 @@ impl<'a> ServerSelector<'a> {
     }
 }
 
-/// A path without its last slash, which clients may leave out.
+/// Strips the trailing slash, which clients may omit.
 pub(super) fn trim_trailing_slash(path: &str) -> &str {
     path.strip_suffix('/').unwrap_or(path)
 }

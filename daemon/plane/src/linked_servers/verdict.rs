@@ -1,4 +1,4 @@
-//! What applications say of clients that are about to connect.
+//! Verdicts: a linked server's decision on whether a client may connect.
 
 use std::{
     collections::HashMap,
@@ -11,18 +11,18 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-/// What becomes of a client, and the headers that it is answered with.
+/// A linked server's decision on a connecting client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The answer's status and body, if the client is refused.
+    /// HTTP status and body, if the client is rejected.
     pub rejection: Option<(u16, Bytes)>,
-    /// Headers of the answer.
+    /// Headers to add to the HTTP response.
     pub headers: Vec<(String, String)>,
-    /// By what the application knows the client again.
+    /// Token by which the server recognizes the client once it has connected.
     pub token: String,
 }
 
-/// Questions that one backend has yet to answer.
+/// Verdict requests that one server has not replied to yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingVerdicts {
     senders: Mutex<HashMap<u64, oneshot::Sender<Verdict>>>,
@@ -30,12 +30,13 @@ pub(super) struct PendingVerdicts {
 }
 
 impl PendingVerdicts {
-    /// A question, and its answer. That fails if the backend goes before.
+    /// Registers a request and returns its id and a receiver, which fails if the server is lost
+    /// first.
     pub(super) fn register(&self) -> (u64, oneshot::Receiver<Verdict>) {
         let (tx, rx) = oneshot::channel();
         let request_id = self.next_id.fetch_add(1, Relaxed);
         self.with_senders(|senders| {
-            // Those that nobody waits for any more.
+            // Drop requests whose caller has given up.
             senders.retain(|_, tx| !tx.is_closed());
             senders.insert(request_id, tx);
         });
@@ -48,7 +49,7 @@ impl PendingVerdicts {
         }
     }
 
-    /// Nothing more is answered.
+    /// Fails all pending requests.
     pub(super) fn cancel_all(&self) {
         self.with_senders(HashMap::clear);
     }

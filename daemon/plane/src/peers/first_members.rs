@@ -1,17 +1,17 @@
-//! Conflated rooms whose first members came. A node is told no values of rooms that it has no members
-//! in, so it must ask what the others have.
+//! Queue of conflated rooms that just got their first member on this node. Peers send no values for
+//! rooms without members, so the latest value must be fetched.
 
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc;
 
-/// Rooms whose values are still to be asked for. Beyond it the next value must do.
+/// Maximum number of queued rooms. On overflow, the new member waits for the room's next value.
 const QUEUE_CAPACITY: usize = 16 << 10;
 
-/// A room whose first member came: namespace and name.
+/// A namespace name and a room name.
 pub(crate) type NamespacedRoom = (Arc<str>, Arc<str>);
 
-/// Where such rooms wait to be asked for.
+/// Rooms whose latest value is to be fetched from peers.
 #[derive(Debug)]
 pub(crate) struct FirstMemberQueue {
     sender: mpsc::Sender<NamespacedRoom>,
@@ -29,12 +29,12 @@ impl Default for FirstMemberQueue {
 }
 
 impl FirstMemberQueue {
-    /// The first member of a conflated room came: its last value is asked for. Never waits.
+    /// Queues a room for fetching. Never blocks.
     pub(crate) fn push(&self, namespace: &Arc<str>, room: &Arc<str>) {
         let _ = self.sender.try_send((namespace.clone(), room.clone()));
     }
 
-    /// For whoever asks, who takes it once.
+    /// Takes the receiving end. Returns `None` after the first call.
     pub(crate) fn take_receiver(&self) -> Option<mpsc::Receiver<NamespacedRoom>> {
         let mut receiver = self.receiver.lock().ok()?;
         receiver.take()

@@ -1,4 +1,4 @@
-//! Emits to the peers that have listeners.
+//! Forwards emits to the peers that have members in their rooms.
 
 use std::time::Instant;
 
@@ -17,9 +17,10 @@ use crate::{
 };
 
 impl Peers {
-    /// Forwards an emit that this node has taken in and given to its own clients, but not to those
-    /// of the `others`, which hear of it otherwise. It comes `after` events of recoverable rooms,
-    /// unless it is only a value of conflated ones. Never waits.
+    /// Forwards a locally delivered emit to all interested peers except `skip_nodes`. Never blocks.
+    ///
+    /// `after` lists the recoverable events that it must follow, and is `None` for an emit to only
+    /// conflated rooms.
     pub(crate) fn forward(
         &self,
         request: &EmitRequest,
@@ -40,7 +41,8 @@ impl Peers {
         }
     }
 
-    /// Forwards an emit whose acknowledgements peers collect; returns the peers.
+    /// Forwards an emit whose acknowledgements the peers collect. Returns the bitmask of those
+    /// peers.
     pub(crate) fn forward_with_ack(
         &self,
         cluster: &Cluster,
@@ -59,12 +61,13 @@ impl Peers {
         peers
     }
 
-    /// The emitter of an event is about to hear that it is kept. Its room has members at these peers.
+    /// Records a commit in a room with members on `peers`, just before its emitter gets the result.
     pub(crate) fn record_commit(&self, dependency: Dependency, peers: u64) {
         lock(&self.recent_commits).add(dependency, peers, Instant::now());
     }
 
-    /// Has an emit sent that comes after these events, and after those that were just kept.
+    /// Calls `send` with the dependencies in `after` plus the recent commits that `peers` do not
+    /// know of yet.
     fn send_with_dependencies(
         &self,
         peers: u64,
@@ -78,11 +81,12 @@ impl Peers {
         }
         let mut dependencies = commits.take(peers, Instant::now());
         dependencies.extend_from_slice(after);
-        // With the lock: an emit that finds nothing left to name must not go first.
+        // Send under the lock, so that a concurrent emit that finds no dependencies left cannot
+        // overtake this one.
         send(&dependencies);
     }
 
-    /// Passes on to all peers what a backend says to the others. Never waits.
+    /// Forwards an encoded message between linked servers to all peers. Never blocks.
     pub(crate) fn forward_server_message(&self, message: &Bytes) {
         if let Some(cluster) = self.cluster() {
             let peers = peer_mask(cluster, &cluster.peers());
@@ -92,19 +96,19 @@ impl Peers {
         }
     }
 
-    /// The peers that have members of an emit's rooms, or may have.
+    /// Returns the bitmask of peers that may have members in an emit's rooms.
     pub(crate) fn interested_in_emit(&self, request: &EmitRequest) -> u64 {
         let cluster = self.cluster();
         cluster.map_or(0, |cluster| self.interested_peers(cluster, request))
     }
 
-    /// The same of one room that is no socket's.
+    /// Returns the bitmask of peers that may have members in `room`, which must not be a socket id.
     pub(crate) fn interested_in_room(&self, namespace: &str, room: &str) -> u64 {
         let cluster = self.cluster();
         cluster.map_or(0, |it| it.interested_peers(&[room_key(namespace, room)]))
     }
 
-    /// The peers that have members of the rooms, or may have.
+    /// Returns the bitmask of peers that announced any of the rooms or that a socket id points to.
     fn interested_peers(&self, cluster: &Cluster, request: &EmitRequest) -> u64 {
         let everybody = request.rooms.is_empty().then_some(BROADCAST_ROOM);
         let rooms = request.rooms.iter().map(String::as_str).chain(everybody);
@@ -124,7 +128,7 @@ impl Peers {
     }
 }
 
-/// The places of peers by their names.
+/// Converts peer names to a bitmask.
 fn peer_mask(cluster: &Cluster, names: &[impl AsRef<str>]) -> u64 {
     names
         .iter()

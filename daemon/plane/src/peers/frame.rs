@@ -1,5 +1,5 @@
-//! PURE: an emit on its way between nodes. The receiver does with it what it would do with one of
-//! its own, but that it goes no further.
+//! PURE: wire format of an emit forwarded between nodes. The receiver delivers it like a local
+//! emit, but never forwards it again.
 
 use std::time::Duration;
 
@@ -10,56 +10,56 @@ use crate::{
     event::{EmitRequest, Event},
 };
 
-/// The form of what follows.
+/// Format version, the first byte of a frame.
 const VERSION: u8 = 1;
 const FLAG_VOLATILE: u8 = 1;
 const FLAG_ACK: u8 = 2;
 
-/// An emit from a peer.
+/// An emit received from a peer.
 #[derive(Debug)]
 pub(crate) struct ForwardedEmit {
     pub(crate) request: EmitRequest,
     /// Present if acknowledgements are collected.
     pub(crate) call: Option<RemoteAckRequest>,
-    /// What its emitter has said before.
+    /// Earlier recoverable events that must be delivered first.
     pub(crate) after: Vec<Dependency>,
 }
 
-/// An event of a recoverable room. Its listeners have it from the room's owner, and are to have it
-/// before what follows.
+/// A recoverable event that must reach clients before a forwarded emit. The event itself arrives
+/// separately, from its slot's owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Dependency {
-    /// The room's key in the history.
+    /// The room's log key.
     pub(crate) room: Bytes,
-    /// The event's number in the room's slot.
+    /// The event's sequence number in the room's slot.
     pub(crate) seq: u64,
 }
 
-/// The acknowledgements of one emit.
+/// Asks a peer to collect the acknowledgements of a forwarded emit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RemoteAckRequest {
-    /// Names it between two nodes.
+    /// Identifies the collection between the two nodes.
     pub(crate) id: u64,
-    /// How long they are waited for.
+    /// How long to wait for acknowledgements.
     pub(crate) timeout: Duration,
 }
 
-/// A peer sent what cannot be read.
+/// A forwarded emit is corrupt or has an unknown version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a forwarded emit is damaged or of another version")]
 pub(crate) struct FrameDecodeError;
 
-/// Writes an emit down: version, flags, the call if any (id and milliseconds), then namespace, id,
-/// rooms, exceptions and event, each with its length or count (32 bits, big-endian). What it comes
-/// after stands behind that, if there is any: rooms and numbers, which earlier versions do not
-/// read.
+/// Encodes an emit: version, flags, the optional ack request (id and milliseconds), then namespace,
+/// id, rooms, exclusions and event, each with a length or count (32 bits, big-endian).
+///
+/// Dependencies follow as pairs of room and sequence number, which earlier versions ignore.
 pub(crate) fn encode(
     request: &EmitRequest,
     id: &str,
     call: Option<RemoteAckRequest>,
     after: &[Dependency],
 ) -> Vec<u8> {
-    /// Room for what comes before the event, as a rule.
+    /// Capacity reserved for the fields before the event.
     const TYPICAL_HEADER_BYTES: usize = 128;
     let event_len = request.event.stored_len();
     let mut bytes = Vec::with_capacity(TYPICAL_HEADER_BYTES + event_len);
@@ -84,7 +84,7 @@ pub(crate) fn encode(
     bytes
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes the output of [`encode`].
 pub(crate) fn decode(mut bytes: Bytes) -> Result<ForwardedEmit, FrameDecodeError> {
     read(&mut bytes).ok_or(FrameDecodeError)
 }

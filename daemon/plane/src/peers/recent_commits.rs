@@ -1,7 +1,8 @@
-//! PURE: events of recoverable rooms whose emitters were just told that they are kept, while peers may not have them yet.
+//! PURE: recently committed events that peers may not have received yet.
 //!
-//! What such an emitter says next may come by any connection, and goes to the peers another way than that event. So the
-//! next live emit to each of those peers names the event, whoever it is from.
+//! After a commit, the emitter may send its next event on any HTTP connection, and that event
+//! reaches peers by a different path. So the next live emit to each affected peer lists the commit
+//! as a dependency, regardless of its emitter.
 
 use std::{
     collections::VecDeque,
@@ -10,13 +11,13 @@ use std::{
 
 use super::frame::Dependency;
 
-/// How long after an event peers are told that others follow it: by then they have it.
+/// How long a commit is listed as a dependency. Peers have received it by then.
 pub(crate) const DEPENDENCY_TTL: Duration = Duration::from_millis(500);
 
-/// Events that are remembered at most.
+/// Maximum number of commits tracked.
 const MAX_ENTRIES: usize = 4096;
 
-/// Those that some peer was not told of, the oldest first.
+/// Commits that some peer has not yet been sent as a dependency, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct RecentCommits(VecDeque<RecentCommit>);
 
@@ -28,7 +29,7 @@ struct RecentCommit {
 }
 
 impl RecentCommits {
-    /// An event is kept whose room has members at these peers.
+    /// Records a commit in a room with members on `peers`.
     pub(super) fn add(&mut self, dependency: Dependency, peers: u64, committed_at: Instant) {
         self.expire(committed_at);
         if self.0.len() == MAX_ENTRIES {
@@ -45,7 +46,8 @@ impl RecentCommits {
         self.0.is_empty()
     }
 
-    /// What these peers must have before an emit. They get emits in order: once is enough.
+    /// Returns the dependencies for an emit to `peers`. Each peer needs one only once, because it
+    /// receives emits in order.
     pub(super) fn take(&mut self, peers: u64, now: Instant) -> Vec<Dependency> {
         self.expire(now);
         let mut dependencies = Vec::new();

@@ -1,9 +1,9 @@
-//! PURE: an emit to many recoverable rooms comes as a copy of each room's, and a socket in several
-//! of them is to get one.
+//! PURE: deduplicates an emit that was copied to many recoverable rooms, so that a socket in
+//! several of them gets it once.
 //!
-//! The copies come one by one, in any order, and some perhaps much later: those of rooms that had no
-//! owner, when the emitter repeats its emit. Each such emit has a number here, and a socket notes the
-//! numbers of what it has. What is forgotten too early is sent twice, never left out.
+//! Copies arrive in any order, and some much later, when the emitter retries for rooms that had no
+//! owner. Each such emit gets a number, and each socket tracks the numbers that it has received.
+//! Early eviction can cause a duplicate, but never a loss.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,34 +15,33 @@ use bytes::Bytes;
 
 use crate::{cursor::slot::Position, event::IDEMPOTENCY_WINDOW};
 
-/// How long after the first copy others may come: as long as a repeat is known for one, and it is
-/// under way.
+/// How long after the first copy others may arrive: the idempotency window plus time in transit.
 const RETENTION: Duration = IDEMPOTENCY_WINDOW.saturating_add(Duration::from_secs(5));
 
-/// Copies remembered at most; beyond it the emits that came first are forgotten.
+/// Maximum number of copies tracked; the oldest emits are evicted first.
 const MAX_COPIES: usize = 64 << 10;
 
-/// The emits to many rooms that came to a shard lately.
+/// Assigns numbers to the copied emits that a shard has seen recently.
 #[derive(Debug, Default)]
 pub(crate) struct CopyTracker {
     emits: HashMap<Bytes, TrackedEmit>,
-    /// Numbers and ids, with when they came; the oldest first.
+    /// Number, id and arrival time of each emit, oldest first.
     order: VecDeque<(u64, Bytes, Instant)>,
-    /// How many there were.
+    /// The last number assigned.
     last_number: u64,
-    /// How many copies are remembered.
+    /// Number of copies tracked.
     count: usize,
 }
 
 #[derive(Debug)]
 struct TrackedEmit {
     number: u64,
-    /// Where its copies stand that came so far.
+    /// Log position of each copy seen so far, by room.
     rooms: HashMap<Arc<str>, Position>,
 }
 
 impl CopyTracker {
-    /// The number of the emit that a room's copy is of.
+    /// Returns the number of the emit that a copy belongs to, assigning one if needed.
     pub(crate) fn emit_number(
         &mut self,
         id: &Bytes,
@@ -53,7 +52,7 @@ impl CopyTracker {
         self.expire(now);
         if let Some(known) = self.emits.get_mut(id) {
             match known.rooms.get(room) {
-                // A history has an id once as long as it knows it: this is another emit.
+                // A log holds an id only once while it remembers it, so this is a new emit.
                 Some(before) if *before < position => self.remove(id),
                 Some(_) => return known.number,
                 None => {
@@ -74,7 +73,7 @@ impl CopyTracker {
         self.last_number
     }
 
-    /// Nobody is asked about numbers below.
+    /// Returns the lowest number that is still in use.
     pub(crate) fn oldest(&self) -> u64 {
         self.order
             .front()
@@ -103,12 +102,12 @@ impl CopyTracker {
     }
 }
 
-/// The emits that a socket has, by their numbers: one bit for each, 64 in a row.
+/// Sparse bitset of the emit numbers that a socket has received, as pairs of row index and 64 bits.
 #[derive(Debug, Default)]
 pub(crate) struct ReceivedEmits(Vec<(u64, u64)>);
 
 impl ReceivedEmits {
-    /// Notes that the socket gets an emit; false if it has it. Those below `oldest` are forgotten.
+    /// Adds `number`, and returns `false` if it was already present. Prunes rows below `oldest`.
     pub(crate) fn insert(&mut self, number: u64, oldest: u64) -> bool {
         let (row, bit) = (number / 64, 1 << (number % 64));
         match self.0.binary_search_by_key(&row, |(row, _)| *row) {
@@ -143,7 +142,7 @@ mod tests {
             Self { copies, now }
         }
 
-        /// Whether a socket gets the copy of a room.
+        /// Returns whether a room's copy would be delivered to the socket.
         fn gets(
             &mut self,
             received: &mut ReceivedEmits,
@@ -171,7 +170,7 @@ mod tests {
         assert!(fixture.gets(&mut other, "x", "b", 1));
         assert!(!fixture.gets(&mut one, "x", "b", 1) && !fixture.gets(&mut other, "x", "a", 1));
         assert!(fixture.gets(&mut one, "y", "a", 2));
-        // It was held back, and comes when others have come.
+        // A delayed copy arrives after other emits.
         assert!(!fixture.gets(&mut one, "x", "c", 7));
     }
 

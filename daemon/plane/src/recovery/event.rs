@@ -1,4 +1,4 @@
-//! PURE: an event as it stands in the log, with the rooms whose members do not get it.
+//! PURE: log format of an event, together with its excluded rooms.
 
 use bytes::Bytes;
 
@@ -7,23 +7,23 @@ use crate::{
     event::length_prefixed::{put_list, take_strings},
 };
 
-/// An event of the log.
+/// An event as stored in the log.
 #[derive(Clone, Debug)]
 pub struct LoggedEvent {
-    /// Rooms and socket ids whose sockets do not get it.
+    /// Rooms and socket ids that are excluded from delivery.
     pub except: Vec<String>,
-    /// What they are sent.
+    /// The event to deliver.
     pub event: Event,
 }
 
-/// The log holds what cannot be read.
+/// A log entry is corrupt or has an unknown version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the history holds an event that cannot be read")]
 pub struct EventDecodeError;
 
 impl LoggedEvent {
-    /// The exceptions, each behind its length, behind their count (32 bits, big-endian); then the
-    /// event, whose first byte is its version.
+    /// Encodes the exclusions as a length-prefixed list (32 bits, big-endian), followed by the
+    /// event, which starts with its version byte.
     pub(crate) fn encode<'a>(
         except: impl ExactSizeIterator<Item = &'a str>,
         event: &Event,
@@ -34,7 +34,7 @@ impl LoggedEvent {
         bytes.into()
     }
 
-    /// Reads what `Logged::encode` wrote; shares its memory.
+    /// Decodes the output of `encode`. Attachments share the input's buffer.
     pub fn decode(bytes: &Bytes) -> Result<Self, EventDecodeError> {
         let mut rest = bytes.clone();
         let except = take_strings(&mut rest).ok_or(EventDecodeError)?;

@@ -1,5 +1,4 @@
-//! Who may be coming back: recoveries that do not count against an address, and addresses whose
-//! clients were lost.
+//! Lets clients that are likely to be recovering reconnect beyond their address's handshake limit.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,33 +14,34 @@ use tidings_storage::{Store, StoreError};
 
 use crate::{clock::now_ms, locks::lock};
 
-/// Recoveries of one user within a minute that do not count against the address.
+/// Recoveries per user and minute that do not count against the address's limit.
 const FREE_RECOVERIES_PER_MINUTE: u32 = 30;
 
-/// Addresses, and losses of each, that are remembered.
+/// Maximum number of addresses tracked.
 const MAX_ADDRESSES: usize = 100_000;
 const MAX_RECONNECTS_PER_ADDRESS: usize = 1000;
 
-/// In the store, among the counters: until when clients of this run may come back to the next one.
+/// Key, among the store's counters, of the time until which this run's clients may reconnect to the
+/// next run.
 const DEADLINE_KEY: &[u8] = b"n";
 
-/// What is remembered of clients that were lost.
+/// Tracks the disconnected clients that may reconnect beyond their address's limit.
 #[derive(Debug, Default)]
 pub struct ReconnectAllowance {
-    /// Until when clients of a run or a node that is gone may come to this one. How many those are, and
-    /// from where, nobody knows any more.
+    /// Time until which clients of a previous run or a lost node may arrive. Their number and
+    /// addresses are unknown.
     unknown_clients_until_ms: AtomicU64,
-    /// Their tries by address.
+    /// Attempts by such clients, per address.
     unknown_attempts: Mutex<HashMap<IpAddr, usize>>,
-    /// Recoveries by user in the current minute, and which minute it is.
+    /// The current minute, and each user's recoveries in it.
     free: Mutex<(u64, HashMap<Arc<str>, u32>)>,
-    /// Until when lost connections of an address may come back beyond its limit.
+    /// For each address, the expiry of each lost connection's allowance.
     expected: Mutex<HashMap<IpAddr, VecDeque<u64>>>,
 }
 
 impl ReconnectAllowance {
-    /// Whether one more recovery of a user does not count against its address: those of an office
-    /// after a restart do not, those of a client that loops do.
+    /// Counts a user's recovery and returns whether it is exempt from the address's limit. This
+    /// exempts a whole office after a restart, but not a client in a reconnect loop.
     pub(crate) fn try_free_recovery(&self, user: &Arc<str>) -> bool {
         let minute = now_ms() / 60_000;
         let mut free = lock(&self.free);
@@ -53,7 +53,7 @@ impl ReconnectAllowance {
         *count <= FREE_RECOVERIES_PER_MINUTE
     }
 
-    /// A client of this address lost a connection that it can recover within the window.
+    /// Grants `ip` one reconnect within `window`, after it lost a recoverable connection.
     pub(crate) fn expect_reconnect(&self, ip: IpAddr, window: Duration) {
         let until = now_ms() + window.as_millis() as u64;
         let mut expected = lock(&self.expected);
@@ -66,21 +66,20 @@ impl ReconnectAllowance {
         }
     }
 
-    /// Clients that this run knows nothing of may come back within the window: another node is gone,
-    /// and had some.
+    /// Allows reconnects from unknown clients within `window`, after a peer went down.
     pub(crate) fn expect_unknown_clients(&self, window: Duration) {
         let until = now_ms() + window.as_millis() as u64;
         self.unknown_clients_until_ms.fetch_max(until, Relaxed);
     }
 
-    /// Has the next run expect clients of this one, however this one ends.
+    /// Persists a deadline until which the next run expects this run's clients, even after a crash.
     pub async fn persist_deadline(store: &Store, window: Duration) -> Result<(), StoreError> {
         let until = now_ms() + window.as_millis() as u64;
         let row = (DEADLINE_KEY.to_vec(), until.to_be_bytes().to_vec(), until);
         store.save_counters(vec![row]).await
     }
 
-    /// Expects clients of the last run.
+    /// Loads the deadline that the previous run persisted.
     pub async fn load_deadline(&self, store: &Store) -> Result<(), StoreError> {
         let counters = store.counters().await?;
         let row = counters.iter().find(|(key, _)| key == DEADLINE_KEY);
@@ -90,7 +89,8 @@ impl ReconnectAllowance {
         Ok(())
     }
 
-    /// Whether a client of this address may be coming back; each loss is good for one try.
+    /// Uses up one allowance for `ip`, and returns whether there was one. Each lost connection
+    /// grants one attempt.
     pub fn redeem(&self, ip: IpAddr) -> bool {
         self.redeem_known(ip) || self.redeem_unknown(ip)
     }
@@ -124,7 +124,7 @@ impl ReconnectAllowance {
         redeemed
     }
 
-    /// Forgets addresses whose clients did not come back in time.
+    /// Removes expired allowances.
     pub fn sweep(&self) {
         let now = now_ms();
         lock(&self.expected).retain(|_, times| times.back().is_some_and(|until| *until > now));

@@ -1,30 +1,30 @@
-//! PURE: what of a socket is restored besides its recoverable rooms. The cluster keeps it in the
-//! socket's record without looking inside.
+//! PURE: the socket state that recovery restores, apart from log positions. The cluster stores it
+//! in the socket's record as opaque bytes.
 
 use serde::{Deserialize, Serialize};
 
-/// A socket in one namespace, as it must be restored.
+/// The state needed to restore a socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSocket {
     /// The socket's public id, which a recovered socket keeps.
     pub sid: String,
-    /// Whose socket it is; checked again when it comes back.
+    /// The socket's user; verified again on recovery.
     pub user: String,
-    /// The login it came with; checked again when it comes back.
+    /// The login session; verified again on recovery.
     pub session: String,
-    /// The namespace that it is a socket of.
+    /// Namespace name.
     pub namespace: String,
-    /// All rooms it is in: a recovery restores exactly these.
+    /// All of the socket's rooms. Recovery restores exactly these.
     pub rooms: Vec<String>,
 }
 
-/// Why bytes are not what is saved of a socket.
+/// Error from decoding a `SavedSocket`.
 #[derive(Debug, thiserror::Error)]
 pub enum SavedSocketError {
-    /// Written by a later version, or empty.
+    /// The input is empty or has an unknown version.
     #[error("the record has an unknown format, this version knows {VERSION}")]
     Version,
-    /// Not what this version writes.
+    /// The JSON is invalid.
     #[error("the record is damaged: {0}")]
     Damaged(#[from] serde_json::Error),
 }
@@ -32,15 +32,16 @@ pub enum SavedSocketError {
 const VERSION: u8 = 2;
 
 impl SavedSocket {
-    /// The bytes to keep.
+    /// Encodes as a version byte followed by JSON.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
-        // It has text keys and no custom serializer, and a vector takes every write.
+        // Cannot fail: keys are strings, there is no custom serializer, and writes to a `Vec`
+        // succeed.
         serde_json::to_writer(&mut bytes, self).expect("what is saved is always valid JSON");
         bytes
     }
 
-    /// Reads kept bytes.
+    /// Decodes the output of `encode`.
     pub fn decode(bytes: &[u8]) -> Result<Self, SavedSocketError> {
         match bytes.split_first() {
             Some((&VERSION, json)) => Ok(serde_json::from_slice(json)?),

@@ -1,4 +1,4 @@
-//! Where shards and emitters ask for recovery: records of sockets, and the log behind them.
+//! The recovery API for shards and emitters: appends to the log, and sockets' recovery records.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -45,38 +45,40 @@ use crate::{
     protocol::reason::Reason,
 };
 
-/// The longest offset of an earlier `pid` that is remembered; ours are shorter.
+/// Maximum length of an offset from an earlier `pid` that is remembered. Offsets issued here are
+/// shorter.
 const MAX_STALE_OFFSET_BYTES: usize = 256;
 
-/// So many rooms of an emit are named to one another. A node of an earlier version that is still in
-/// the cluster sends an emit to more of them once for each of a client's rooms.
+/// Up to this many rooms, each entry of an emit excludes the rooms before it; beyond it, the
+/// entries are copies. A node of an earlier version delivers every copy, once for each of a
+/// client's rooms.
 const MAX_ROOMS_WITH_EXCLUSIONS: usize = 16;
 
-/// An append to a history: ready once it is kept, and handed to the shards of this node that have
-/// members of the room. Several may wait for it.
+/// A cloneable future for an append. Resolves once the entry is committed and handed to the local
+/// shards with members in the room.
 pub(crate) type CommitFuture = Shared<BoxFuture<'static, Result<AppendReceipt, HistoryError>>>;
 
-/// Recovery as the rest of the node sees it.
+/// The rest of the node's interface to recovery.
 pub struct RecoveryService {
     store: Store,
     history: History,
-    /// This start of the node, as records name it.
+    /// Identifies this boot of the node in records.
     boot: u64,
     connections: AtomicU64,
-    /// How long a client may be away.
+    /// Maximum time for which a disconnected client can recover.
     window: Duration,
-    /// Bytes of memory for the histories of all rooms.
+    /// Memory limit in bytes for the history of all rooms.
     memory_limit: usize,
-    /// Records of sockets that ended for good and are about to be deleted.
+    /// The `pid`s of permanently ended sockets whose records are about to be deleted.
     ended: Mutex<HashSet<Arc<str>>>,
-    /// Those whose owner could not be told that they are left: one that is thought to be held would
-    /// never end.
+    /// Releases that did not reach the slot's owner. They are retried, because a record that
+    /// appears to be in use never expires.
     pending_releases: Mutex<Vec<RecordRelease>>,
     reconnect_allowance: ReconnectAllowance,
 }
 
 impl RecoveryService {
-    /// A desk over an open store and log; `boot` identifies this start of the node.
+    /// Creates the service over an open store and log. `boot` identifies this boot of the node.
     pub fn new(
         store: Store,
         history: History,
@@ -97,47 +99,47 @@ impl RecoveryService {
         }
     }
 
-    /// The store.
+    /// Returns the node's store.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// This node's id in the log.
+    /// Returns this node's id in the log.
     pub fn node(&self) -> NodeId {
         self.history.node_id()
     }
 
-    /// The log.
+    /// Returns the log.
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// Clients that may come back.
+    /// Returns the rate-limit allowance for reconnecting clients.
     pub fn reconnect_allowance(&self) -> &ReconnectAllowance {
         &self.reconnect_allowance
     }
 
-    /// Whether recovery is offered at all.
+    /// Returns whether recovery is enabled.
     pub fn is_enabled(&self) -> bool {
         !self.window.is_zero()
     }
 
-    /// How long a client may be away.
+    /// Returns the maximum time for which a disconnected client can recover.
     pub fn window(&self) -> Duration {
         self.window
     }
 
-    /// Bytes of memory for the histories of all rooms.
+    /// Returns the memory limit in bytes for the history of all rooms.
     pub fn memory_limit(&self) -> usize {
         self.memory_limit
     }
 
-    /// Puts an event into the history of each of these rooms. Those submitted one after the other are
-    /// ordered so; the answers come when it is kept.
+    /// Appends an event to the log of each room, in call order, and returns one commit future per
+    /// room.
     ///
-    /// Whoever is in several of the rooms gets it once: each entry names the rooms before its own,
-    /// whose members have it from there. Of many rooms that would be far more than the event, so their
-    /// entries are the same and name none: they are copies, of which whoever delivers gives one.
+    /// A socket in several of the rooms gets the event once, because each entry excludes the rooms
+    /// before its own. With many rooms those lists would dwarf the event, so the entries are
+    /// identical copies instead, which shards deduplicate.
     pub(crate) async fn submit(
         &self,
         request: &EmitRequest,
@@ -173,7 +175,7 @@ impl RecoveryService {
         submitted
     }
 
-    /// How a socket starts: from the record of the `pid` it presents, else with a new one.
+    /// Takes over the record of the `pid` that a client presents, or else starts a new record.
     pub(crate) async fn open(
         &self,
         namespace: &str,
@@ -192,7 +194,7 @@ impl RecoveryService {
         Ok(self.new_record(offset))
     }
 
-    /// A new record for a client that presents no known one.
+    /// Starts a new record for a client without a usable `pid`.
     pub(crate) fn new_record(&self, offset: Option<String>) -> SocketStart {
         let stale_offset = offset.filter(|offset| offset.len() <= MAX_STALE_OFFSET_BYTES);
         let (pid, owner) = (ids::pid(), self.new_record_owner());
@@ -211,7 +213,8 @@ impl RecoveryService {
         }
     }
 
-    /// Takes a record over for a new connection; none if it is not for this client.
+    /// Takes a record over for a new connection. Returns `None` if there is none for this user and
+    /// namespace.
     async fn take_over_record(
         &self,
         namespace: &str,
@@ -231,7 +234,7 @@ impl RecoveryService {
             .await;
         let taken = match taken {
             Ok(taken) => taken,
-            // It will not be answered soon; without recovery the client gets in.
+            // The log will not recover soon, so admit the client without recovery.
             Err(HistoryError::Unavailable) if self.history.storage_failure().is_some() => {
                 return Ok(None);
             }
@@ -246,7 +249,7 @@ impl RecoveryService {
             saved.namespace == namespace && saved.user == user.unwrap_or_default()
         };
         let Some(saved) = saved.filter(is_theirs) else {
-            // Its own client may still come.
+            // Release the record, because its rightful client may still reconnect.
             let owner = (slot, owner);
             self.release_record(RecordRelease {
                 pid,
@@ -270,14 +273,14 @@ impl RecoveryService {
         }))
     }
 
-    /// Lets a room be fed to this node. Asked for at once: what is submitted here from now on is not
-    /// missed, if this node owns the room.
+    /// Subscribes this node to a room's feed. The request is sent immediately, so if this node owns
+    /// the room, it misses nothing submitted here afterwards.
     pub(crate) fn listen(&self, namespace: &str, name: &str) -> PendingSubscription {
         self.history.subscribe(room::key(namespace, name))
     }
 
-    /// Waits until rooms are fed that a socket has joined and that have no start yet, and writes its
-    /// record, if it has one.
+    /// Waits for the feeds of a socket's newly joined rooms, then commits its record, if it has
+    /// one.
     pub(crate) async fn commit_record(
         &self,
         draft: Option<RecordDraft>,
@@ -330,8 +333,8 @@ impl RecoveryService {
         }
     }
 
-    /// Reads what the socket of a record missed. It is a member of all its rooms, and holds what
-    /// arrives.
+    /// Reads the events that a returning client missed. Its socket must already be in all its rooms
+    /// and buffering new events.
     pub(crate) async fn read_missed(&self, returning: Box<ReturningClient>) -> ReadOutcome {
         let ReturningClient { record, offset, .. } = &*returning;
         let text = offset
@@ -360,7 +363,7 @@ impl RecoveryService {
         }
     }
 
-    /// It cannot be proved what a client missed: its record goes, and it starts anew.
+    /// Deletes a record that cannot be recovered from, and starts a new one for the client.
     async fn start_fresh(&self, returning: Box<ReturningClient>) -> ReadOutcome {
         let ReturningClient {
             pid,
@@ -380,8 +383,8 @@ impl RecoveryService {
         ReadOutcome::Unrecoverable(Box::new((admission, opened)))
     }
 
-    /// A socket with a record has ended for good. Said at once: its client may be told of the end,
-    /// and come back, before [`Desk::left`] has deleted the record.
+    /// Marks a record as permanently ended. Synchronous, because the client may reconnect before
+    /// `release_record` has deleted it.
     pub(crate) fn mark_ended(&self, pid: &Arc<str>) {
         self.ended().insert(pid.clone());
     }
@@ -390,7 +393,7 @@ impl RecoveryService {
         lock(&self.ended)
     }
 
-    /// A record is left: it stays for the window, or goes.
+    /// Releases a record: keeps it for the recovery window, or deletes it.
     pub(crate) async fn release_record(&self, release: RecordRelease) {
         let RecordRelease {
             ref pid,
@@ -404,19 +407,19 @@ impl RecoveryService {
         if let Err(HistoryError::Unavailable) = done {
             return lock(&self.pending_releases).push(release);
         }
-        // Otherwise it is done, or another connection has it, or it was never written.
+        // Any other result is final: done, taken over by another connection, or never written.
         if !recoverable {
             self.ended().remove(pid);
         }
     }
 
-    /// Says again what could not be said; called every few seconds.
+    /// Retries the releases that failed. Called every few seconds.
     pub async fn retry_releases(&self) {
         let pending_releases = std::mem::take(&mut *lock(&self.pending_releases));
         self.release_records(pending_releases).await;
     }
 
-    /// Several records are left. Told together, so that they share what must be written to the disk.
+    /// Releases records concurrently, so that they share disk writes.
     pub(crate) async fn release_records(&self, releases: Vec<RecordRelease>) {
         join_all(
             releases
@@ -431,7 +434,7 @@ fn name(pid: &str) -> Pid {
     Bytes::copy_from_slice(pid.as_bytes())
 }
 
-/// The record that a draft makes with these starts besides its own.
+/// Builds a record from a draft and the feeds that have started since.
 fn record(draft: RecordDraft, starts: &[(String, RoomFeed)]) -> RecoveryRecord {
     let mut rooms = draft.rooms;
     rooms.extend(starts.iter().map(|(_, start)| start.record_entry()));
@@ -445,7 +448,7 @@ fn record(draft: RecordDraft, starts: &[(String, RoomFeed)]) -> RecoveryRecord {
     }
 }
 
-/// What a socket is given that comes back.
+/// Builds the replay for a recovered socket.
 fn build_replay(
     returning: &ReturningClient,
     recovered: RecoveredState,
@@ -484,7 +487,7 @@ fn build_replay(
     })
 }
 
-/// What of an entry the socket is given; nothing if it was left out.
+/// Decodes a log entry for replay. Returns `None` if it is not an event for this socket.
 fn missed(
     entry: &Entry,
     returning: &ReturningClient,
@@ -513,8 +516,8 @@ fn missed(
     }))
 }
 
-/// Merges events that are sorted by slot. One with an earlier time than one before it in its slot,
-/// by another owner's clock, keeps its place behind that.
+/// Merges per-slot sequences by timestamp. Order within a slot is preserved, even if a change of
+/// owner made its clock go back.
 fn merge_by_time(missed: Vec<(u64, MissedEvent)>) -> Vec<MissedEvent> {
     let mut latest = BTreeMap::<SlotNo, u64>::new();
     let mut timed: Vec<_> = missed

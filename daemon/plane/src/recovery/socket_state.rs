@@ -1,4 +1,4 @@
-//! What a shard keeps for a socket in recoverable rooms, and what the control plane does for it.
+//! A shard's recovery state for one socket, and the types that it exchanges with the control plane.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,41 +24,42 @@ use crate::{
     protocol::{frame::Frame, reason::Reason},
 };
 
-/// How a socket that may come in starts.
+/// How an admitted socket starts with respect to recovery.
 #[derive(Debug)]
 pub(crate) enum SocketStart {
-    /// Without recovery: its namespace has none, or the client wants none.
+    /// The namespace has no recovery, or the client opted out.
     NoRecovery,
-    /// With a new record.
+    /// The socket gets a new record.
     Fresh {
-        /// The name under which the client may come back.
+        /// Secret id with which the client can recover.
         pid: Arc<str>,
-        /// The connection, as the record names it.
+        /// The connection that owns the record.
         owner: RecordOwner,
-        /// The offset it presented, which belongs to an earlier name.
+        /// An offset that the client presented from an earlier `pid`.
         stale_offset: Option<String>,
     },
-    /// From a record that this connection has taken over.
+    /// The socket resumes from a record that this connection has taken over.
     Returning(Box<ReturningClient>),
 }
 
-/// A client that came back, and the record that this connection has taken over.
+/// A reconnecting client and the record that its connection has taken over.
 #[derive(Debug)]
 pub(crate) struct ReturningClient {
     pub(crate) pid: Arc<str>,
-    /// The socket's public id and its rooms.
+    /// The public id and rooms to restore.
     pub(crate) sid: String,
     pub(crate) rooms: Vec<String>,
-    /// The record as it is kept now, and where that is written.
+    /// The current record, and the log write that took it over.
     pub(crate) record: RecoveryRecord,
     pub(crate) takeover: RecordCommit,
     /// The offset that the client presented.
     pub(crate) offset: Option<String>,
-    /// As whom it may come in, should its record prove nothing.
+    /// The admission to use if recovery fails.
     pub(crate) admission: Admission,
 }
 
-/// A recoverable room of a socket: nothing is owed of what is up to `at`, all after is fed.
+/// A socket's subscription to a recoverable room. The socket is owed all events after
+/// `start_position`.
 #[derive(Debug)]
 pub(crate) struct RoomFeed {
     pub(crate) start_position: Position,
@@ -66,141 +67,143 @@ pub(crate) struct RoomFeed {
 }
 
 impl RoomFeed {
-    /// What a record says of it.
+    /// Returns this room's entry in the recovery record.
     pub(crate) fn record_entry(&self) -> (Room, (SlotNo, Position)) {
         let room = self.listening.room().clone();
         (room, (self.listening.slot(), self.start_position))
     }
 }
 
-/// A record that is about to be written.
+/// A recovery record that is about to be written.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordDraft {
     pub(crate) record: OwnedRecord,
-    /// Its rooms that are fed already, with where they start.
+    /// The rooms whose feeds have started, with their start positions.
     pub(crate) rooms: BTreeMap<Room, (SlotNo, Position)>,
     pub(crate) data: Vec<u8>,
 }
 
-/// A record that a connection holds no more.
+/// A connection's release of its recovery record.
 #[derive(Debug)]
 pub(crate) struct RecordRelease {
     pub(crate) pid: Arc<str>,
-    /// The record's slot, and the connection that held it.
+    /// The record's slot, and the connection that owned it.
     pub(crate) owner: (SlotNo, RecordOwner),
-    /// Whether the client may come back.
+    /// Whether to keep the record so that the client can recover.
     pub(crate) recoverable: bool,
 }
 
-/// What the control plane did for a socket.
+/// The result of starting a socket's feeds and writing its record.
 #[derive(Debug)]
 pub(crate) enum WriteOutcome {
-    /// These rooms are listened to, and the record, if there is one, is kept.
+    /// The feeds have started, and the record, if any, is committed.
     Committed {
-        /// The rooms that had no start.
+        /// The newly started feeds.
         feeds: Vec<(String, RoomFeed)>,
-        /// Where the record was written.
+        /// The record's position in the log.
         written: Option<RecordCommit>,
     },
-    /// The rooms are listened to, the record is not kept. A client that was given a `pid` must come
-    /// again; a new one can go on without recovery.
+    /// The feeds have started, but the write failed. A client that already has a `pid` must
+    /// reconnect; a new one can continue without recovery.
     NotCommitted {
-        /// The rooms that had no start.
+        /// The newly started feeds.
         feeds: Vec<(String, RoomFeed)>,
     },
-    /// The record is another connection's now, or was lost with a branch that does not go on.
+    /// Another connection owns the record, or it was lost with a dropped branch.
     Lost,
-    /// Neither: the transport closes and the client tries again.
+    /// A transient failure: the transport closes and the client retries.
     Failed(Reason),
 }
 
-/// What the history has for a client that came back.
+/// The result of reading a returning client's missed events.
 #[derive(Debug)]
 pub(crate) enum ReadOutcome {
-    /// It gets what it missed.
+    /// The missed events can be replayed.
     Recovered(Box<Replay>),
-    /// It cannot be proved what it missed: it comes in as a new one.
+    /// The log cannot prove what the client missed, so it is admitted as a new client.
     Unrecoverable(Box<(Admission, SocketStart)>),
-    /// Neither: the transport closes and the client tries again.
+    /// A transient failure: the transport closes and the client retries.
     Failed(Reason),
 }
 
-/// What a client that came back gets, and goes on from.
+/// The events to replay to a recovered client, and the state to continue from.
 #[derive(Debug)]
 pub(crate) struct Replay {
-    /// What the cursor says before the first of the entries.
+    /// The cursor before the first entry.
     pub(crate) cursor_before: Cursor,
     /// Missed events in order.
     pub(crate) entries: Vec<MissedEvent>,
-    /// What the cursor says after the last.
+    /// The cursor after the last entry.
     pub(crate) cursor_after: Cursor,
-    /// Emits to many rooms of which it has a copy then: their ids, and a room's copy of each.
+    /// Copied emits that the client has after the replay: each id, with the room and position of
+    /// one copy.
     pub(crate) received_copies: Vec<(Bytes, (Arc<str>, Position))>,
-    /// By room: live entries up to here are among them, or were seen before.
+    /// For each room, the position up to which fed entries are duplicates of the replay or of
+    /// earlier deliveries.
     pub(crate) replayed_upto: BTreeMap<String, Position>,
-    /// Its recoverable rooms.
+    /// The feeds of the socket's recoverable rooms.
     pub(crate) feeds: Vec<(String, RoomFeed)>,
 }
 
 /// An event that a client missed.
 #[derive(Debug)]
 pub(crate) struct MissedEvent {
-    /// Where it stands in the history.
+    /// The event's location in the log.
     pub(crate) offset: Offset,
-    /// The event.
     pub(crate) event: Event,
 }
 
-/// Names a record, and the connection that holds it.
+/// Identifies a record by its `pid`, its slot and the connection that owns it.
 pub(crate) type RecordKey = (Arc<str>, (SlotNo, RecordOwner));
 
-/// The record of a socket's client, seen from its home.
+/// A recovery record, as tracked by the connection that owns it.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnedRecord {
-    /// The name under which the client may come back.
+    /// Secret id with which the client can recover.
     pub(crate) pid: Arc<str>,
-    /// The slot that has the record.
+    /// The slot that stores the record.
     pub(crate) slot: SlotNo,
     pub(crate) owner: RecordOwner,
-    /// Rises with each write.
+    /// Incremented with each write.
     pub(crate) version: u64,
-    /// An offset that says nothing about this socket.
+    /// An offset from an earlier `pid`, to be ignored if the client presents it.
     pub(crate) stale_offset: Option<String>,
-    /// Where the home took it over or wrote it first, and where it wrote it last.
+    /// Position of this connection's takeover or first write; `last_written` is its latest write.
     pub(crate) taken_over: Option<Position>,
     pub(crate) last_written: Option<Position>,
-    /// Whether what was written last is on the branch that goes on.
+    /// Whether the last write is in an epoch that a quorum has stored.
     is_quorum_committed: bool,
 }
 
-/// What a shard keeps for a socket that is in recoverable rooms, or whose client has a `pid`.
+/// Recovery state of a socket that has a `pid` or is in recoverable rooms.
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryState {
-    /// The client's record; none if it was given no `pid`.
+    /// The client's record; `None` if it has no `pid`.
     pub(crate) record: Option<OwnedRecord>,
-    /// Up to where everything has been queued to this socket.
+    /// Positions up to which all events have been queued to this socket.
     cursor: Cursor,
-    /// Its recoverable rooms that are fed.
+    /// Recoverable rooms whose feeds have started.
     pub(crate) feeds: BTreeMap<String, RoomFeed>,
-    /// Those that it has joined since, and what comes of them where they are to be fed at once.
+    /// Joined rooms whose feeds have not started, with the subscription request if it was already
+    /// sent.
     pending_rooms: BTreeMap<Arc<str>, Option<PendingSubscription>>,
-    /// Rooms that it has left, but for the record: until that is kept it is a member.
+    /// Rooms that the client has left. It stays a member until a record without them is committed.
     leaving: BTreeSet<String>,
-    /// Those that the write under way leaves out.
+    /// The subset of `leaving` that the write in flight omits.
     leaving_in_write: BTreeSet<String>,
-    /// Emits to many rooms of which it has a copy.
+    /// Copied emits that the socket has received.
     pub(crate) received_copies: ReceivedEmits,
-    /// By room: events up to here came with the replay.
+    /// For each room, the position up to which the replay covered events.
     replayed_upto: BTreeMap<String, Position>,
-    /// Frames that wait until the record is kept.
+    /// Frames to send once the record is committed.
     pub(crate) deferred_frames: Vec<Frame>,
-    /// Dropped once no write is under way, or the socket is gone: for those who wait for that.
+    /// Dropped, to wake their receivers, once no write is in flight or the socket is gone.
     pub(crate) write_waiters: Vec<oneshot::Sender<()>>,
     writing: bool,
     needs_rewrite: bool,
 }
 
-/// The slot of a client's record: that of the user's id; of its own name if it has no user.
+/// Returns the slot of a client's record, from its user id or else its `pid`.
 pub(crate) fn record_slot(user: Option<&str>, pid: &str) -> SlotNo {
     slot_of_tag(user.unwrap_or(pid))
 }
@@ -210,16 +213,18 @@ impl OwnedRecord {
         (self.pid.clone(), (self.slot, self.owner))
     }
 
-    /// What voids the offset of a client whose record was lost after a write that is not kept. Its
-    /// record may be found on another branch as it was before, by which time nobody may be left who
-    /// knows better: so what it presents must be worth nothing. Clients keep any string at an
-    /// event's end as their offset, the name of one without arguments, too. It is never the same
-    /// twice, as one that is known to be stale would be ignored.
+    /// Returns an event name that invalidates the client's offset, or `None` if the last write was
+    /// quorum-committed.
+    ///
+    /// Otherwise an older version of the record may resurface on another branch, with no node left
+    /// that knows it is outdated, so the client's offset must prove nothing. Clients store any
+    /// trailing string of an event as their offset, including the name of an event without
+    /// arguments. The name is unique, because an offset known to be stale would be ignored.
     pub(crate) fn void_offset(&self) -> Option<String> {
         (!self.is_quorum_committed).then(|| format!("void {}", self.pid))
     }
 
-    /// A new record.
+    /// Creates a record that has not been written yet.
     pub(crate) fn fresh(
         pid: Arc<str>,
         owner: RecordOwner,
@@ -238,7 +243,7 @@ impl OwnedRecord {
         }
     }
 
-    /// A record that was taken over.
+    /// Creates the state for a record that was taken over.
     pub(crate) fn taken_over(returning: &ReturningClient, user: Option<&str>) -> Self {
         let ReturningClient {
             pid,
@@ -261,7 +266,7 @@ impl OwnedRecord {
 }
 
 impl RecoveryState {
-    /// A socket whose client has a record.
+    /// Creates the state of a socket that has a `pid`.
     pub(crate) fn with_record(record: OwnedRecord) -> Self {
         Self {
             record: Some(record),
@@ -269,12 +274,12 @@ impl RecoveryState {
         }
     }
 
-    /// Whether events carry a cursor for the client.
+    /// Returns whether the socket has a record, so that its events carry a cursor.
     pub(crate) fn has_record(&self) -> bool {
         self.record.is_some()
     }
 
-    /// Notes an event of a room as queued; false if it came with the replay.
+    /// Advances the cursor to a fed event. Returns `false` if the replay already covered the event.
     pub(crate) fn advance(&mut self, room: &str, offset: Offset) -> bool {
         if let Some(replayed_upto) = self.replayed_upto.get(room) {
             if offset.position <= *replayed_upto {
@@ -286,24 +291,24 @@ impl RecoveryState {
         true
     }
 
-    /// Notes an event as queued.
+    /// Advances the cursor to `offset`.
     pub(crate) fn set_position(&mut self, offset: Offset) {
         self.cursor.set(offset.slot, offset.position);
         self.sync_record_position();
     }
 
-    /// What the client is to keep.
+    /// Returns the cursor to send with the next event.
     pub(crate) fn cursor(&self) -> &Cursor {
         &self.cursor
     }
 
-    /// Begins with what a client has that came back.
+    /// Replaces the cursor, as at the start of a replay.
     pub(crate) fn reset_cursor(&mut self, cursor_before: Cursor) {
         self.cursor = cursor_before;
         self.sync_record_position();
     }
 
-    /// The replay is queued.
+    /// Sets the state after the whole replay has been queued.
     pub(crate) fn finish_replay(
         &mut self,
         cursor_after: Cursor,
@@ -320,17 +325,17 @@ impl RecoveryState {
         }
     }
 
-    /// The client joins a recoverable room.
+    /// Adds a recoverable room whose feed has yet to start.
     pub(crate) fn join(&mut self, room: &Arc<str>, joining: Option<PendingSubscription>) {
         self.pending_rooms.insert(room.clone(), joining);
     }
 
-    /// The rooms that are to be fed from now on.
+    /// Takes the rooms whose feeds must be started.
     pub(crate) fn take_pending_rooms(&mut self) -> BTreeMap<Arc<str>, Option<PendingSubscription>> {
         std::mem::take(&mut self.pending_rooms)
     }
 
-    /// Rooms are fed.
+    /// Records that the feeds of these rooms have started.
     pub(crate) fn start(&mut self, feeds: impl Iterator<Item = (String, RoomFeed)>) {
         for (room, start) in feeds {
             self.pending_rooms.remove(&*room);
@@ -338,7 +343,8 @@ impl RecoveryState {
         }
     }
 
-    /// The client leaves a room. True if it stays a member until that is kept.
+    /// Leaves a room. Returns `true` if the socket must stay a member until the record is
+    /// committed.
     pub(crate) fn leave(&mut self, room: &str) -> bool {
         if self.pending_rooms.remove(room).is_some() || self.record.is_none() {
             self.feeds.remove(room);
@@ -348,33 +354,34 @@ impl RecoveryState {
         true
     }
 
-    /// The client joins a room. True if it had left it, but for the record.
+    /// Cancels a pending leave. Returns `true` if there was one.
     pub(crate) fn rejoin(&mut self, room: &str) -> bool {
         self.leaving.remove(room)
     }
 
-    /// Whether it has left a room, but for the record.
+    /// Returns whether a leave of `room` awaits the record's commit.
     pub(crate) fn is_leaving(&self, room: &str) -> bool {
         self.leaving.contains(room)
     }
 
-    /// Whether it has rooms in a slot.
+    /// Returns whether any of the socket's feeds is in `slot`.
     pub(crate) fn has_room_in_slot(&self, slot: SlotNo) -> bool {
         let mut feeds = self.feeds.values();
         feeds.any(|feed| feed.listening.slot() == slot)
     }
 
-    /// Whether there is nothing to feed and nothing to write.
+    /// Returns whether there is no feed to start and no record to write.
     pub(crate) fn is_idle(&self) -> bool {
         self.record.is_none() && self.pending_rooms.is_empty()
     }
 
-    /// Whether a write is under way.
+    /// Returns whether a write or a replay read is in flight.
     pub(crate) fn is_writing(&self) -> bool {
         self.writing
     }
 
-    /// The rooms have changed: true if a write may start now, else it follows the current one.
+    /// Starts a write and returns `true`, or, if one is in flight, schedules another and returns
+    /// `false`.
     pub(crate) fn begin_write(&mut self) -> bool {
         if self.writing {
             self.needs_rewrite = true;
@@ -388,12 +395,13 @@ impl RecoveryState {
         true
     }
 
-    /// The reading of what was missed is under way; nothing is written meanwhile.
+    /// Blocks writes while missed events are being read.
     pub(crate) fn begin_reading(&mut self) {
         self.writing = true;
     }
 
-    /// What is written: `data` and the rooms that have a start.
+    /// Builds the record to write from `data` and the started feeds, omitting rooms that are being
+    /// left.
     pub(crate) fn draft(&self, data: Vec<u8>) -> Option<RecordDraft> {
         let feeds = self.feeds.iter();
         let feeds = feeds.filter(|(room, _)| !self.leaving.contains(*room));
@@ -404,8 +412,8 @@ impl RecoveryState {
         })
     }
 
-    /// A write is done: true if another must follow. The rooms that it left out and that the client
-    /// has not joined again are to be left now.
+    /// Finishes a write. Returns whether another must follow, and the omitted rooms that were not
+    /// rejoined and can now be left.
     pub(crate) fn end_write(&mut self) -> (bool, Vec<String>) {
         self.writing = false;
         let leaving_in_write = std::mem::take(&mut self.leaving_in_write).into_iter();
@@ -415,7 +423,7 @@ impl RecoveryState {
         (std::mem::take(&mut self.needs_rewrite), left)
     }
 
-    /// The record was written.
+    /// Records the position of a committed write.
     pub(crate) fn record_write(&mut self, written: RecordCommit) {
         if let Some(record) = &mut self.record {
             record.taken_over.get_or_insert(written.position);

@@ -1,5 +1,5 @@
-//! The store as the cluster sees it: where logs, promises and the roster are kept, and what of them
-//! is read at a start.
+//! Adapts the store to `HistoryStore`, which persists logs, promises and the roster, and loads them
+//! at startup.
 
 use std::sync::Arc;
 
@@ -11,24 +11,24 @@ use tidings_history::{
 use tidings_storage::{LogBatch, OpenReport, Store, StoreError};
 use tokio::sync::watch;
 
-/// Where the store keeps this node's id.
+/// Metadata key of this node's id.
 pub const NODE_ID_KEY: &str = "node_id";
 
-/// What a node that starts has of recoverable rooms.
+/// The recovery state loaded from the store at startup.
 #[derive(Debug)]
 pub struct StoredHistory {
-    /// Its id; a new one if there was none, or if what was found could not be read.
+    /// This node's id; newly generated if there was none or the state was unreadable.
     pub node: NodeId,
-    /// What is stored of each slot.
+    /// The stored state of each slot.
     pub slots: Vec<StoredSlot>,
     /// The stored cluster membership.
     pub membership: Membership,
-    /// The newest part may be missing.
+    /// Whether the newest entries may be missing, after a power cut or a rebuilt store.
     pub unclean: bool,
 }
 
-/// Reads what the store holds. What cannot be read is removed, and the node starts as a new one: it
-/// cannot keep promises that it does not know.
+/// Loads the recovery state. If it is unreadable, clears it and starts with a new node id, because
+/// a node cannot honour promises that it has lost.
 pub async fn load(store: &Store, report: &OpenReport) -> Result<StoredHistory, StoreError> {
     let unclean = report.rebuilt.is_some() || !(report.clean_stop || report.same_boot);
     let table = replace_if_damaged(store.slot_table().await, vec![0])?;
@@ -62,7 +62,7 @@ pub async fn load(store: &Store, report: &OpenReport) -> Result<StoredHistory, S
     })
 }
 
-/// A damaged file is told apart from one that is not there: what it said is not known.
+/// Substitutes `fallback` for a corrupt file, which must not be mistaken for a missing one.
 fn replace_if_damaged(
     read: Result<Option<Vec<u8>>, StoreError>,
     fallback: Vec<u8>,
@@ -106,16 +106,16 @@ async fn new_node_id(store: &Store) -> Result<NodeId, StoreError> {
     Ok(NodeId(u64::from_be_bytes(id)))
 }
 
-/// The store, as it keeps what the cluster asks it to.
+/// `HistoryStore` implementation on top of the node's store.
 pub struct StoreAdapter {
     store: Store,
-    /// Whether the log says of itself that its newest part may be missing, if it may. Writing the
-    /// table takes that mark off the store.
+    /// Whether the logs have been marked suspect after an unclean stop, or need no mark. Writing
+    /// the slot table clears the store's own unclean flag, so it waits for this.
     suspect_marked: watch::Sender<bool>,
 }
 
 impl StoreAdapter {
-    /// A disk over a store in which everything that must be marked is.
+    /// Creates the adapter. If `unclean`, slot table writes wait for `set_suspect_marked`.
     pub fn new(store: Store, unclean: bool) -> Arc<Self> {
         let suspect_marked = watch::Sender::new(!unclean);
         Arc::new(Self {
@@ -124,7 +124,7 @@ impl StoreAdapter {
         })
     }
 
-    /// The log has its marks.
+    /// Records that the logs are marked suspect, which unblocks slot table writes.
     pub fn set_suspect_marked(&self) {
         self.suspect_marked.send_replace(true);
     }

@@ -1,6 +1,8 @@
-//! Emits that ask for acknowledgements, across nodes. The emit itself goes the way of all others,
-//! so that it keeps its place in their order; each peer that got it collects the answers of its
-//! own clients, and is asked for them by a question of its own, which may come before the emit.
+//! Emits with acknowledgements across nodes.
+//!
+//! The emit is forwarded like any other, which preserves its order. Each peer collects its own
+//! clients' acknowledgements and returns them in response to a separate request, which may arrive
+//! before the emit.
 
 use std::{
     collections::HashMap,
@@ -27,25 +29,25 @@ use crate::{
     peers::frame::RemoteAckRequest,
 };
 
-/// What a peer may take longer than the emit's own time.
+/// Time that a peer is allowed beyond the emit's own timeout.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Collections for peers.
+/// The acknowledgements that this node is collecting for peers.
 #[derive(Default)]
 pub(super) struct AckCollections(Arc<Mutex<RendezvousMap>>);
 
-/// By the peer that asks and the number that it gave the call.
+/// Keyed by the requesting peer and its collection id.
 type RendezvousMap = HashMap<(Arc<str>, u64), Rendezvous>;
 
-/// Where the collected answers meet the question for them, whichever comes first.
+/// Pairs a forwarded emit with the request for its acknowledgements, whichever arrives first.
 enum Rendezvous {
-    /// The emit is here; the answers will be.
+    /// The emit arrived first; the receiver yields its acknowledgements.
     EmitArrived(oneshot::Receiver<CollectedAcks>),
-    /// The question is here.
+    /// The request arrived first and is waiting.
     RequestArrived(oneshot::Sender<CollectedAcks>),
 }
 
-/// What a peer collected, as it travels.
+/// Wire format of the acknowledgements that one node collected.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct CollectedAcks {
     responses: Vec<(String, String, Vec<Vec<u8>>)>,
@@ -53,8 +55,8 @@ pub(super) struct CollectedAcks {
 }
 
 impl AckCollections {
-    /// A peer forwarded an emit that asks: it goes out to this node's clients, and their answers
-    /// are collected.
+    /// Delivers a peer's emit to this node's clients, and collects their acknowledgements in the
+    /// background.
     pub(super) async fn emit_and_collect(
         &self,
         local: &Arc<LocalNode>,
@@ -89,7 +91,7 @@ impl AckCollections {
         });
     }
 
-    /// A peer asks for the answers.
+    /// Waits for the acknowledgements that a peer requests. Returns an empty set on timeout.
     pub(super) async fn collected_acks(
         &self,
         from: &str,
@@ -138,10 +140,10 @@ impl CollectedAcks {
     }
 }
 
-/// What peers collected, and those that did not tell.
+/// The acknowledgements from each responding peer, and the names of the unresponsive ones.
 type PeerAcks = (Vec<CollectedAcks>, Vec<Arc<str>>);
 
-/// An emit that was sent to the whole cluster and whose acknowledgements are awaited.
+/// A cluster-wide emit whose acknowledgements are pending.
 #[must_use = "the answers come later"]
 pub struct PendingClusterAcks {
     local_acks: crate::hub::publish::PendingAcks,
@@ -149,8 +151,8 @@ pub struct PendingClusterAcks {
 }
 
 impl Relay {
-    /// Sends an emit that asks for acknowledgements to this node's clients and to the peers'.
-    /// It comes after what was said before in its order, and emits begun later come after it.
+    /// Emits to the whole cluster and requests acknowledgements. The emit follows earlier ones in
+    /// `order` and precedes later ones.
     pub async fn emit_with_ack(
         &self,
         local: &LocalNode,
@@ -162,8 +164,8 @@ impl Relay {
             .await
     }
 
-    /// The same, but these nodes hear of it otherwise, and peers wait for their clients for a time of their
-    /// own.
+    /// Like `emit_with_ack`, but does not forward to `skip_nodes`, and gives peers their own
+    /// timeout.
     pub async fn emit_with_ack_skipping_nodes(
         &self,
         local: &LocalNode,
@@ -225,8 +227,8 @@ impl Relay {
 }
 
 impl PendingClusterAcks {
-    /// Tells of each answer: of this node's clients as it comes, of the peers' all at once; and how many
-    /// clients were asked, once that is known of all nodes.
+    /// Reports local acknowledgements as they arrive, the peers' in one batch, and finally the
+    /// total number of recipients.
     pub async fn for_each_ack(self, on_progress: impl Fn(AckProgress)) {
         let Some(peer_acks) = self.peer_acks else {
             self.local_acks.for_each_ack(on_progress).await;
@@ -248,13 +250,14 @@ impl PendingClusterAcks {
                 acks.for_each(&on_progress);
             }
         };
-        // Whoever is silent here must not keep back what others have answered there.
+        // Run both concurrently, so that a slow local client does not delay the peers'
+        // acknowledgements.
         tokio::join!(own, of_peers);
         on_progress(AckProgress::Sent(recipient_count.into_inner()));
     }
 
-    /// Collects the answers until all are there or the time is over; with the names of the peers
-    /// that did not tell theirs.
+    /// Collects acknowledgements until all have arrived or the timeout passes. Also returns the
+    /// names of unresponsive peers.
     pub async fn collect(self) -> (AckResponses, Vec<Arc<str>>) {
         let mut responses = self.local_acks.collect().await;
         let Some(peer_acks) = self.peer_acks else {

@@ -1,4 +1,4 @@
-//! Whoever looks by the admin UI, on any node.
+//! Connects the Admin UI on any node to the sockets of all nodes.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use crate::{
     shard::target::{SocketAction, Target},
 };
 
-/// Shows this node's sockets to them.
+/// The Admin UI's view of this node's sockets.
 pub trait AdminView: Send + Sync {
-    /// Somebody looks: the sockets of this node. What happens to them from here on is told.
+    /// Returns this node's sockets and starts reporting changes to them.
     fn start_watching(self: Arc<Self>) -> BoxFuture<Vec<Box<RawValue>>>;
 
-    /// Those who look here are shown anew what there is.
+    /// Resends the full state to the admins connected to this node.
     fn refresh(self: Arc<Self>) -> BoxFuture<()>;
 }
 
 impl Relay {
-    /// The node has an admin UI. To be called before clients come.
+    /// Registers the Admin UI. Call before accepting clients.
     pub fn set_admin_view<S: AdminView + 'static>(&self, admin_view: &Arc<S>) {
         let admin_view: Arc<dyn AdminView> = admin_view.clone();
         let _ = self.admin_view.set(Arc::downgrade(&admin_view));
@@ -31,7 +31,7 @@ impl Relay {
         self.admin_view.get()?.upgrade()
     }
 
-    /// Somebody looks: the sockets of all nodes, which tell what happens to them from here on.
+    /// Returns the sockets of all nodes, and makes each node start reporting changes.
     pub async fn watch_cluster(&self) -> Vec<Box<RawValue>> {
         let Some(admin_view) = self.admin_view() else {
             return Vec::new();
@@ -43,33 +43,34 @@ impl Relay {
         sockets
     }
 
-    /// What this node shows to a peer where somebody looks; nothing if it has no admin UI.
+    /// Serves a peer's `Watch` request. Returns `None` if this node has no Admin UI.
     pub(super) async fn watch_local(&self) -> Option<Vec<Box<RawValue>>> {
         Some(self.admin_view()?.start_watching().await)
     }
 
-    /// All who look, on any node, are shown anew what there is.
+    /// Resends the full state to the admins on all nodes.
     pub async fn refresh_admin_views(&self) {
         let here = self.refresh_local_admin_view();
         self.query_cluster(here, &PeerRequest::RefreshAdminView)
             .await;
     }
 
-    /// Those who look here are shown anew what there is.
+    /// Resends the full state to the admins connected to this node.
     pub(super) async fn refresh_local_admin_view(&self) {
         if let Some(admin_view) = self.admin_view() {
             admin_view.refresh().await;
         }
     }
 
-    /// A peer is gone, and its sockets with it: nobody tells of them.
+    /// Refreshes the Admin UI after a peer went down, because nothing reports that peer's sockets
+    /// as disconnected.
     pub(super) fn refresh_after_peer_loss(&self) {
         if let Some(admin_view) = self.admin_view() {
             tokio::spawn(admin_view.refresh());
         }
     }
 
-    /// Does something with sockets for an operator who awaits no answer.
+    /// Applies an action on all nodes for a caller that needs no result. Logs unresponsive peers.
     pub async fn apply_action_and_log(&self, target: Target, action: SocketAction) {
         if let Some(local) = self.local() {
             let done = self.socket_action(&local, target, action).await;
@@ -79,7 +80,7 @@ impl Relay {
         }
     }
 
-    /// Whether a room has members, here or at a peer.
+    /// Returns whether a room has members on this node or on a peer.
     pub fn has_members(&self, local: &LocalNode, namespace: &str, room: &str) -> bool {
         let number = local.room_index.namespaces.find(namespace);
         let here = number.is_some_and(|number| local.room_index.registry.shards(number, room) != 0);

@@ -1,9 +1,8 @@
-//! Clients that reached another node than the one that holds their connection. Their polls and
-//! posts are carried one by one; a WebSocket becomes a tunnel of bytes, and the holder's shard has
-//! one end of a local pair of sockets in its place.
+//! Proxies clients to the node that holds their connection.
 //!
-//! Who a client is, and what its address may, was decided at its handshake; what is carried is not
-//! looked at again.
+//! Polls and POSTs are proxied one at a time. A WebSocket becomes a byte tunnel, and the holder's
+//! shard gets one end of a local socket pair in its place. Identity and address limits were checked
+//! at the handshake and are not checked again.
 
 use std::{
     sync::{
@@ -34,10 +33,10 @@ use crate::{
     transport::websocket::{DetachedWebSocket, Stream, pair},
 };
 
-/// How long a peer may take to say whether it has a connection.
+/// Time allowed for a peer to accept or reject a tunnel.
 const TUNNEL_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a node has carried.
+/// Atomic counters behind `ProxyStats`.
 #[derive(Debug, Default)]
 pub(super) struct ProxyCounters {
     requests_sent: AtomicU64,
@@ -46,26 +45,26 @@ pub(super) struct ProxyCounters {
     inbound_tunnels: AtomicUsize,
 }
 
-/// What a node carries for clients whose connections are elsewhere, and has carried to it.
+/// Statistics of client traffic proxied to and from peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProxyStats {
-    /// Polls and posts that were carried to peers.
+    /// Polls and POSTs proxied to peers.
     pub requests_sent: u64,
-    /// Polls and posts that peers carried here.
+    /// Polls and POSTs that peers proxied to this node.
     pub requests_received: u64,
-    /// WebSockets here whose connections are held by peers.
+    /// Open WebSockets on this node whose connections peers hold.
     pub outbound_tunnels: usize,
-    /// Connections here whose WebSockets are at peers.
+    /// Connections on this node whose WebSockets are open on peers.
     pub inbound_tunnels: usize,
 }
 
-/// The way of a WebSocket to the node that holds its connection, which waits for it.
+/// An open tunnel to the node that holds a WebSocket's connection.
 pub struct Tunnel {
     peer_stream: ClientTunnel,
     relay: Arc<Relay>,
 }
 
-/// Counts for as long as it lives.
+/// Increments a gauge, and decrements it on drop.
 struct GaugeGuard<'a>(&'a AtomicUsize);
 
 impl<'a> GaugeGuard<'a> {
@@ -82,19 +81,19 @@ impl Drop for GaugeGuard<'_> {
 }
 
 impl Tunnel {
-    /// Joins it with the client's stream until both have ended, or either broke.
+    /// Copies bytes between the tunnel and the client's stream until both end or either fails.
     pub async fn splice<S>(self, stream: S)
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let _open = GaugeGuard::new(&self.relay.proxy_counters.outbound_tunnels);
-        // Both ends see how it went; there is nobody else to tell.
+        // Both ends observe any failure, so there is nothing to report.
         let _ = self.peer_stream.splice(stream).await;
     }
 }
 
 impl Relay {
-    /// What is carried.
+    /// Returns the current proxy statistics.
     pub fn proxy_stats(&self) -> ProxyStats {
         let counters = &self.proxy_counters;
         ProxyStats {
@@ -105,7 +104,7 @@ impl Relay {
         }
     }
 
-    /// Carries a poll. To be dropped when the client goes away: the holder then knows.
+    /// Proxies a poll. Drop the future when the client disconnects, which notifies the holder.
     pub async fn proxy_poll(&self, boot: BootTag, sid: &str) -> PollResponse {
         match self.proxy_request(boot, sid, None).await {
             Ok(body) => PollResponse::Packets(body, None),
@@ -113,7 +112,7 @@ impl Relay {
         }
     }
 
-    /// Carries a post.
+    /// Proxies a POST.
     pub async fn proxy_post(&self, boot: BootTag, sid: &str, body: Bytes) -> PostResponse {
         match self.proxy_request(boot, sid, Some(body)).await {
             Ok(_) => PostResponse::ok().0,
@@ -139,7 +138,7 @@ impl Relay {
         response.unwrap_or_else(|| Err(self.unreachable_rejection(boot)))
     }
 
-    /// Opens the way of a WebSocket to the holder, if that has the connection.
+    /// Opens a tunnel for a WebSocket. Fails if the holder is unreachable or lacks the connection.
     pub async fn open_tunnel(
         self: &Arc<Self>,
         boot: BootTag,
@@ -162,7 +161,8 @@ impl Relay {
         })
     }
 
-    /// Why the holder cannot be asked: it is gone for good, or may be back.
+    /// Returns the rejection for an unreachable holder: transient if it is still a live peer,
+    /// otherwise permanent.
     fn unreachable_rejection(&self, boot: BootTag) -> Rejection {
         match self.peers.peer_by_boot_tag(boot) {
             Some(_) => Rejection::Unavailable,
@@ -170,7 +170,7 @@ impl Relay {
         }
     }
 
-    /// Answers a request that a peer carried here. Dropped when its client goes away.
+    /// Serves a poll or POST that a peer proxied. The future is dropped if the client disconnects.
     pub(super) async fn handle_proxied_request(&self, request: Bytes) -> Bytes {
         self.proxy_counters.requests_received.fetch_add(1, Relaxed);
         let response = match (self.local(), ProxiedRequest::decode(&request)) {
@@ -180,7 +180,7 @@ impl Relay {
         encode_response(response)
     }
 
-    /// Takes in a WebSocket that a peer carries here, until it ends.
+    /// Accepts a WebSocket tunnel from a peer and serves it until it ends.
     pub(super) async fn accept_tunnel(&self, sid: Bytes, mut peer_stream: ClientTunnel) {
         let prepared = self.prepare_tunnel(&sid).await;
         let verdict = match &prepared {
@@ -199,16 +199,16 @@ impl Relay {
         else {
             return;
         };
-        // The shard counts one file for its connection; the other end of the pair is one more.
+        // The shard counts one file descriptor for the connection; this end of the pair is another.
         let _file = OpenStreamGuard::new(holder.metrics.clone());
         let _open = GaugeGuard::new(&self.proxy_counters.inbound_tunnels);
         if holder.mailbox.send(adopt).await.is_ok() {
-            // As in `Tunnel::join`.
+            // Both ends observe any failure, so there is nothing to report.
             let _ = peer_stream.splice(local_end).await;
         }
     }
 
-    /// Makes ready for a WebSocket, if its connection is here.
+    /// Checks that the connection exists on this node, and creates the socket pair for its tunnel.
     async fn prepare_tunnel(&self, sid: &[u8]) -> Result<PreparedTunnel, Rejection> {
         let sid: Arc<str> = std::str::from_utf8(sid)
             .map_err(|_| Rejection::UnknownSid)?
@@ -247,17 +247,17 @@ impl Relay {
     }
 }
 
-/// All that it takes to take in a WebSocket.
+/// The resources for accepting a tunnel.
 struct PreparedTunnel {
-    /// The shard that has the connection.
+    /// The shard that holds the connection.
     holder: ShardHandle,
-    /// What to tell it.
+    /// The command that gives the shard its end of the socket pair.
     adopt: Command,
-    /// The end of the pair that is not the shard's.
+    /// The tunnel's end of the socket pair.
     local_end: UnixStream,
 }
 
-/// Answers a request of a client of this node.
+/// Serves a poll or POST for a connection on this node.
 async fn serve_locally(local: &LocalNode, request: ProxiedRequest) -> Result<Bytes, Rejection> {
     let shard = local.shard_of(&request.sid)?;
     let sid = Arc::from(request.sid);

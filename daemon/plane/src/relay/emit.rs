@@ -1,4 +1,4 @@
-//! Emits from peers.
+//! Applies emits that peers forwarded.
 
 use bytes::Bytes;
 use tidings_cluster::Peer;
@@ -7,7 +7,7 @@ use super::{Relay, linked_servers::ServerMessage};
 use crate::peers::frame::{self, ForwardedEmit};
 
 impl Relay {
-    /// Applies what a peer forwarded, in order.
+    /// Applies a peer's forwarded emits and server messages, in order.
     pub(super) async fn apply_forwarded(&self, from: &Peer, frames: Vec<Bytes>) {
         let Some(local) = self.local() else {
             return;
@@ -29,7 +29,7 @@ impl Relay {
                             .emit_and_collect(&local, from, request, call)
                             .await;
                     } else if let Err(error) = local.hub.publish(&local, request).await.map(drop) {
-                        // Whoever emitted it was answered by the peer.
+                        // Only log it: the peer has already responded to the emitter.
                         tracing::debug!(peer = %from.name, %error, "a forwarded emit was refused");
                     }
                 }

@@ -1,6 +1,7 @@
-//! The last values of conflated rooms from the peers. A node is told no values of rooms that it has
-//! no members in, so when the first one comes it asks what the others have, and gives its clients
-//! what was accepted last.
+//! Fetches the latest values of conflated rooms from peers.
+//!
+//! A node receives no values for rooms without local members. When the first member joins, it
+//! requests the peers' values and delivers the newest.
 
 use std::{
     sync::Arc,
@@ -15,22 +16,20 @@ use super::{
 };
 use crate::{event::Event, hub::LocalNode};
 
-/// Rooms in one question.
 const MAX_ROOMS_PER_REQUEST: usize = 1000;
 
-/// A room's last value as it travels.
+/// Wire format of a room's latest value.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct PeerValue {
     namespace: String,
     room: String,
-    /// How long ago a node accepted it.
+    /// Time since a node accepted the value.
     age_ms: u64,
     event: Vec<u8>,
 }
 
 impl Relay {
-    /// Asks the peers for the last values of rooms as their first members come, until the node
-    /// stops.
+    /// Fetches the latest value of each room that gets its first member, until the node stops.
     pub async fn run_latest_value_fetcher(self: Arc<Self>) {
         let Some(mut receiver) = self.peers.first_members.take_receiver() else {
             return;
@@ -40,7 +39,7 @@ impl Relay {
             let (Some(local), Some(cluster)) = (self.local(), self.cluster()) else {
                 return;
             };
-            // The peers must know of the room first, or a value could slip between.
+            // Peers must know of the room first, or a value emitted in between would be missed.
             self.peers.wait_for_all_interest_acks().await;
             let named = rooms.drain(..);
             let named = named.map(|(namespace, room)| (namespace.to_string(), room.to_string()));
@@ -55,7 +54,7 @@ impl Relay {
     }
 }
 
-/// The last values that this node has of some rooms.
+/// Returns this node's latest values for `rooms`.
 pub(super) fn local_values(local: &LocalNode, rooms: Vec<(String, String)>) -> Vec<PeerValue> {
     let value = |(namespace, room): (String, String)| {
         let number = local.room_index.namespaces.find(&namespace)?;

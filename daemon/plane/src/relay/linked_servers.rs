@@ -1,4 +1,4 @@
-//! What backends say to one another, whichever node each is linked with.
+//! Messages between linked servers, on the same node or on different ones.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,28 +9,28 @@ use crate::{
     linked_servers::{LinkedServers, message::ToServer},
 };
 
-/// The first byte on the way between nodes. Forwarded emits begin with a smaller one.
+/// First byte of an encoded `ServerMessage`. Forwarded emits start with a smaller one.
 const MESSAGE_TAG: u8 = 2;
 
-/// What one backend says to another, or to all others.
+/// A message from one linked server to another, or to all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerMessage {
-    /// Who says it.
+    /// Id of the sender.
     pub from: String,
-    /// To whom; to all others, if nobody is named.
+    /// Id of the recipient, or `None` for all other servers.
     pub to: Option<String>,
-    /// What; if it is nothing, that it is gone.
+    /// The payload, or `None` to report that the sender was lost.
     pub body: Option<Bytes>,
 }
 
 impl ServerMessage {
-    /// Whether it is one, whole or not.
+    /// Returns whether `bytes` start with `MESSAGE_TAG`, without validating the rest.
     pub(super) fn has_tag(bytes: &[u8]) -> bool {
         bytes.first() == Some(&MESSAGE_TAG)
     }
 
-    /// As it travels: a list of texts and bytes, those that are not there left empty, a flag before the
-    /// body.
+    /// Encodes the tag, a flag for the body's presence, and a length-prefixed list of sender,
+    /// recipient and body. Absent fields are empty.
     fn encode(&self) -> Bytes {
         let to = self.to.as_deref().unwrap_or_default();
         let body = self.body.as_deref().unwrap_or_default();
@@ -53,12 +53,12 @@ impl ServerMessage {
         })
     }
 
-    /// Says it to those that it is for, of the ones that are linked here.
+    /// Queues the message for its recipients that are linked to this node.
     fn deliver_locally(&self, servers: &LinkedServers) {
         let linked = servers.linked();
         let is_here = linked.iter().any(|it| *it.info.id == *self.from);
         if self.body.is_none() && is_here {
-            // It was linked with several nodes and has lost one of them.
+            // The sender lost its link to another node but is still linked here.
             return;
         }
         for server in linked {
@@ -76,13 +76,13 @@ impl ServerMessage {
 }
 
 impl Relay {
-    /// A backend that is linked here says something to others, here and at the peers. Never waits.
+    /// Sends a local server's message to its recipients on this node and on peers. Never blocks.
     pub fn send_to_servers(&self, local: &LocalNode, message: &ServerMessage) {
         message.deliver_locally(&local.linked_servers);
         self.peers.forward_server_message(&message.encode());
     }
 
-    /// One that is linked with a peer does.
+    /// Delivers a server message that a peer forwarded.
     pub(super) fn receive_server_message(&self, local: &LocalNode, bytes: &Bytes) {
         match ServerMessage::decode(bytes) {
             Some(message) => message.deliver_locally(&local.linked_servers),

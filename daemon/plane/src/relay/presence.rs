@@ -1,5 +1,5 @@
-//! Presence across nodes: each peer is told of the users here until it has heard all, and the clients
-//! here are told who comes and goes anywhere.
+//! Presence across nodes: syncs this node's users to each peer, and notifies local clients of joins
+//! and leaves on any node.
 
 use std::{
     collections::HashMap,
@@ -21,22 +21,23 @@ use crate::{
     room_index::{PeerProgress, Presence, PresenceEvent, PresencePage, RoomUser},
 };
 
-/// How often a peer is asked what it knows though nothing has changed: it may have taken this node for dead.
+/// Interval at which a peer is checked even without changes, because it may have considered this
+/// node dead and dropped its users.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Changes that come together are sent together.
+/// Delay that batches changes into one page.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// How long a peer may take to answer.
+/// Timeout for a peer to acknowledge a page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Relay {
-    /// Tells peers and clients, for as long as the node lives.
+    /// Syncs presence to peers and notifies clients for as long as the node runs.
     pub async fn run_presence(&self, local: Arc<LocalNode>) {
         tokio::join!(notify_clients(&local), self.sync_presence_to_peers(&local));
     }
 
-    /// Tells the peers who is here, each in its own time.
+    /// Sends this node's changes to each peer, independently of the others.
     async fn sync_presence_to_peers(&self, local: &LocalNode) {
         let presence = &local.room_index.presence;
         let boot = u64::from_ne_bytes(random::bytes());
@@ -77,27 +78,27 @@ impl Relay {
                     (peer, known.first().copied())
                 });
             }
-            // Whoever comes later hears all that there is.
+            // A peer that joins later gets a full sync.
             let by_all = peers.values().map(|sync| sync.progress.upto).min();
             presence.prune_acked(by_all.unwrap_or(u64::MAX));
         }
     }
 }
 
-/// A peer that is told who is here.
+/// Presence sync state for one peer.
 #[derive(Default)]
 struct PeerSync {
     progress: PeerProgress,
-    /// Up to which number it is being told.
+    /// Last sequence number of the page in flight.
     in_flight_upto: Option<u64>,
-    /// Until when it is left alone if there is nothing new.
+    /// Time before which the peer is contacted only for new changes.
     quiet_until: Option<Instant>,
-    /// Whether it made nothing of the last, and is left alone in any case.
+    /// Whether the last page made no progress. If so, even new changes wait for `quiet_until`.
     is_stuck: bool,
 }
 
 impl PeerSync {
-    /// What it is to hear now.
+    /// Returns the page to send now, if any.
     fn next_page(&mut self, presence: &Presence) -> Option<PresencePage> {
         let is_quiet = self.quiet_until.is_some_and(|until| until > Instant::now());
         if self.in_flight_upto.is_some() || self.is_stuck && is_quiet {
@@ -113,7 +114,7 @@ impl PeerSync {
         Some(page)
     }
 
-    /// It says up to which number it knows the users here; nothing if it is silent.
+    /// Records the sequence number that the peer acknowledged, or `None` if it did not respond.
     fn on_response(&mut self, known: Option<u64>) {
         let sent_upto = self.in_flight_upto.take();
         let has_moved =
@@ -124,7 +125,7 @@ impl PeerSync {
     }
 }
 
-/// Tells the clients who comes and goes.
+/// Emits presence events to local clients as they become due.
 async fn notify_clients(local: &LocalNode) {
     let presence = &local.room_index.presence;
     loop {
@@ -145,7 +146,7 @@ async fn notify_clients(local: &LocalNode) {
     }
 }
 
-/// Tells the clients of this node.
+/// Emits one presence event to this node's clients.
 async fn emit(local: &LocalNode, event: PresenceEvent) {
     let of = |who: RoomUser, name| {
         let arg = json!({ "room": who.room, "user": who.user });

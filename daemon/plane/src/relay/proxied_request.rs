@@ -1,5 +1,5 @@
-//! PURE: a client's request and its answer as they travel between the node that the client reached
-//! and the one that holds its connection.
+//! PURE: wire format of a poll or POST proxied to the node that holds the connection, and of its
+//! response.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -9,26 +9,26 @@ use crate::{
     protocol::poll_response::Rejection,
 };
 
-/// First bytes of requests. Questions are JSON, which begins with neither.
+/// First byte of a request. RPC requests are JSON, which starts with neither tag.
 const POLL_TAG: u8 = 1;
 const POST_TAG: u8 = 2;
 
-/// First bytes of answers.
+/// First byte of a response.
 const OK_TAG: u8 = 0;
 const REJECTED_TAG: u8 = 1;
 
-/// A request of a client for its connection.
+/// A client's poll or POST, proxied between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ProxiedRequest {
-    /// The connection's id.
+    /// Engine.IO session id.
     pub(super) sid: String,
-    /// The packets of a post; nothing is a poll.
+    /// The body of a POST; `None` for a poll.
     pub(super) body: Option<Bytes>,
 }
 
 impl ProxiedRequest {
-    /// As it travels. The parts have their lengths before them: a stream that breaks must not pass
-    /// for a shorter request.
+    /// Encodes the request. Fields are length-prefixed, so that a truncated stream cannot pass for
+    /// a shorter request.
     pub(super) fn encode(&self) -> Bytes {
         let body = self.body.as_deref();
         let len = 1 + 4 + self.sid.len() + body.map_or(0, |body| 4 + body.len());
@@ -40,12 +40,12 @@ impl ProxiedRequest {
         bytes.freeze()
     }
 
-    /// Whether it is one, whole or not.
+    /// Returns whether `bytes` start with a request tag, without validating the rest.
     pub(super) fn has_tag(bytes: &[u8]) -> bool {
         matches!(bytes.first(), Some(&(POLL_TAG | POST_TAG)))
     }
 
-    /// A whole request.
+    /// Decodes a request. Returns `None` unless `bytes` are exactly one.
     pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
         let kind = rest.try_get_u8().ok()?;
@@ -59,7 +59,7 @@ impl ProxiedRequest {
     }
 }
 
-/// The answer to a request: what a poll brings, nothing for a post.
+/// Encodes a rejection, or the body of a response, which is empty for a POST.
 pub(super) fn encode_response(response: Result<Bytes, Rejection>) -> Bytes {
     let (kind, rest) = match response {
         Ok(body) => (OK_TAG, body),
@@ -68,7 +68,7 @@ pub(super) fn encode_response(response: Result<Bytes, Rejection>) -> Bytes {
     [&[kind], &rest[..]].concat().into()
 }
 
-/// Reads what [`encode_answer`] gives.
+/// Decodes the output of `encode_response`.
 pub(super) fn decode_response(bytes: &Bytes) -> Option<Result<Bytes, Rejection>> {
     match *bytes.first()? {
         OK_TAG => Some(Ok(bytes.slice(1..))),

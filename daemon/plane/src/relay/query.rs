@@ -1,5 +1,7 @@
-//! An operator's questions and acts, for the whole cluster: this node's part and each peer's, at
-//! once. What did not answer is named; a node known to be dead is not asked.
+//! Cluster-wide queries and operator actions.
+//!
+//! Each runs concurrently on this node and on all live peers. Results list the peers that did not
+//! respond; nodes known to be dead are skipped.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,17 +17,17 @@ use crate::{
     shard::target::{SocketAction, SocketInfo, Target},
 };
 
-/// What was found, and who did not answer.
+/// The merged result of a cluster-wide query.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterResult<T> {
-    /// What this node and the peers have.
+    /// The result from this node and the peers that responded.
     pub value: T,
-    /// Peers that did not answer, by name.
+    /// Names of the peers that did not respond.
     pub unresponsive: Vec<Arc<str>>,
 }
 
 impl Relay {
-    /// The sockets of a target, by id.
+    /// Returns the sockets that match `target`, sorted by id.
     pub async fn sockets(
         &self,
         local: &LocalNode,
@@ -43,8 +45,8 @@ impl Relay {
         }
     }
 
-    /// How many sockets a target has, and at least the first `limit` of them, by id, after `after`;
-    /// all that there are, if fewer.
+    /// Returns the number of matching sockets, and a sorted page with at least the first `limit`
+    /// ids after `after`, or all of them if there are fewer.
     pub async fn sockets_page(
         &self,
         local: &LocalNode,
@@ -71,7 +73,7 @@ impl Relay {
         }
     }
 
-    /// The rooms of a namespace and how many sockets are in each, by name.
+    /// Returns the member count of each room in a namespace.
     pub async fn rooms(
         &self,
         local: &LocalNode,
@@ -92,8 +94,8 @@ impl Relay {
         }
     }
 
-    /// Does something with the sockets of a target; returns how many there were. Where rooms were
-    /// joined, what is emitted anywhere afterwards reaches the new members.
+    /// Applies an action to the matching sockets and returns their number. After a join, later
+    /// emits on any node reach the new members.
     pub async fn socket_action(
         &self,
         local: &LocalNode,
@@ -117,7 +119,7 @@ impl Relay {
         }
     }
 
-    /// Sends an event to the handlers of all other nodes; returns what they answered.
+    /// Sends an event to the handlers of all other nodes, and returns their replies.
     pub async fn server_event(
         &self,
         event: &str,
@@ -136,7 +138,8 @@ impl Relay {
         }
     }
 
-    /// This node's answer and the peers'.
+    /// Runs `here` and sends `request` to all peers concurrently. Returns the local result, the
+    /// peers' results and the unresponsive peers.
     pub(super) async fn query_cluster<T: DeserializeOwned>(
         &self,
         here: impl Future<Output = T>,

@@ -43,19 +43,20 @@ use members::{Members, Signals};
 pub(super) use message::SyncRequest;
 use message::{SyncError, SyncResponse};
 
-/// How long a node that has been synchronized before waits without progress before it serves what it has.
+/// Time without progress after which a previously synchronized node serves what it has stored.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The value of [`SYNCHRONIZED`] while the first copy is incomplete.
+/// The value of [`SYNCHRONIZED_KEY`] while the first copy is incomplete.
 const COPYING: &[u8] = b"copying";
 
-/// First and longest delay before a failed request is retried.
+/// Bounds of the exponential backoff between retries of a failed request.
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The application's part in replication.
 pub trait AccountObserver: Send + Sync {
-    /// Applies the effects of a peer's change to a user, admin, key or secret, which is in the store by now.
+    /// Applies the effects of a peer's change to a user, admin, key or secret, which is in the
+    /// store by now.
     fn changed(self: Arc<Self>, change: AccountChange) -> BoxFuture<'static, ()>;
 
     /// Runs once the store has caught up with the cluster, before clients are accepted.
@@ -82,10 +83,11 @@ pub struct ReplicationMetrics {
 pub(super) struct Replication {
     members: watch::Sender<Members>,
     observer: OnceLock<Weak<dyn AccountObserver>>,
-    /// Held while sessions are pulled, so that a new node fetches them from one peer and not from each.
+    /// Held while sessions are pulled, so that a new node fetches them from one peer and not from
+    /// each.
     pulling_sessions: Mutex<()>,
-    /// Held exclusively while accounts are merged and take effect. A changed password ends the sessions that are
-    /// here at that moment, and must not find those of the new password.
+    /// Held exclusively while accounts are merged and take effect. A changed password ends the
+    /// sessions that are here at that moment, and must not find those of the new password.
     merging: RwLock<()>,
     /// Pushes that no peer acknowledged, since a peer last had the same rows as this node.
     unconfirmed: AtomicU64,
@@ -115,7 +117,8 @@ impl Relay {
         self.cluster().is_none() || self.replication.members.borrow().is_synchronized
     }
 
-    /// Waits up to `limit` for the store to catch up. Returns whether it still lacks rows that a live peer may have.
+    /// Waits up to `limit` for the store to catch up. Returns whether it still lacks rows that a
+    /// live peer may have.
     pub async fn is_still_copying(&self, limit: Duration) -> bool {
         let mut members = self.replication.members.subscribe();
         !self.is_synchronized()
@@ -148,7 +151,8 @@ impl Relay {
         }
     }
 
-    /// Waits until the store has caught up with the cluster. To be called once the node has met its peers.
+    /// Waits until the store has caught up with the cluster. To be called once the node has met its
+    /// peers.
     pub async fn synchronize(&self) {
         let (Some(store), Some(_)) = (self.store(), self.cluster()) else {
             return;
@@ -206,8 +210,9 @@ impl Relay {
         tracing::info!(rows, took = ?started_at.elapsed(), "shared state synchronized");
     }
 
-    /// Waits until a peer that stays has stored all rows of this node. Does not wait if all peers are leaving too
-    /// or do not replicate, nor for vanished peers that have missed nothing. Returns false if `deadline` came first.
+    /// Waits until a peer that stays has stored all rows of this node. Does not wait if all peers
+    /// are leaving too or do not replicate, nor for vanished peers that have missed nothing.
+    /// Returns false if `deadline` came first.
     pub async fn hand_over_state(self: &Arc<Self>, deadline: tokio::time::Instant) -> bool {
         let Some(store) = self.cluster().and(self.store()) else {
             return true;

@@ -1,4 +1,4 @@
-//! Sessions that end, on all nodes: their sockets are closed, and the revocation is replicated.
+//! Ends sessions on all nodes: closes their sockets and replicates the revocation.
 
 use std::sync::Arc;
 
@@ -7,30 +7,30 @@ use tidings_storage::{ReplicatedRecord, Revocation, Session};
 use super::Relay;
 use crate::{clock::now_ms, hub::LocalNode};
 
-/// Sessions that have ended in the store.
+/// Sessions that have been revoked in the local store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "neither their sockets nor the other nodes know yet"]
 pub struct EndedSessions {
-    /// Those that this node knew, all of one user.
+    /// The revoked sessions that this node had; all belong to one user.
     pub sessions: Vec<Session>,
-    /// What ended them; also copies that other nodes have.
+    /// The revocation, which also covers copies on other nodes.
     pub revocation: Revocation,
 }
 
 impl Relay {
-    /// Closes the sockets of sessions that have ended, here and on the peers. Returns the peers that did not
-    /// acknowledge it.
+    /// Closes the sockets of ended sessions on this node and on peers. Returns the peers that did
+    /// not acknowledge.
     pub async fn end_sessions(&self, local: &LocalNode, ended: EndedSessions) -> Vec<Arc<str>> {
         let mut revocation = ended.revocation;
-        // As the store has it, so that the digests agree.
+        // Compute the expiry as the store does, so that the digests match.
         let expiries = ended.sessions.iter().map(|session| session.expires_ms);
         revocation.expires_ms = expiries.fold(revocation.expires_ms, u64::max);
         let replication = self.replicate(vec![ReplicatedRecord::Revocation(revocation)]);
         tokio::join!(close_sockets(local, ended.sessions), replication).1
     }
 
-    /// Applies the revocations of a peer whose release does not replicate. Returns the number of sockets that
-    /// were closed, or `None` if the store failed.
+    /// Applies the revocations of a peer whose release does not replicate. Returns the number of
+    /// sockets that were closed, or `None` if the store failed.
     pub(super) async fn apply_legacy_revocations(
         &self,
         local: &LocalNode,
@@ -51,7 +51,7 @@ impl Relay {
     }
 }
 
-/// Closes this node's sockets that live under sessions of one user.
+/// Closes this node's sockets in the given sessions of one user, and returns their number.
 async fn close_sockets(local: &LocalNode, ended: Vec<Session>) -> usize {
     let Some(user) = ended.first().map(|session| session.user.clone()) else {
         return 0;

@@ -1,5 +1,6 @@
-//! What nodes ask each other, and how it is answered. JSON, so that nodes of neighbouring versions
-//! understand each other; none of it is on the way of an emit.
+//! Requests between nodes, and their dispatch.
+//!
+//! They use JSON, so that adjacent versions interoperate. None of this is on the emit path.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,52 +17,52 @@ use crate::{
     shard::target::{SocketAction, Target},
 };
 
-/// How long a peer may take to answer what is not about clients' acknowledgements.
+/// Timeout for all requests except acknowledgement collection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A question to a peer about its own clients and sessions, never passed on.
+/// A request about a peer's own clients and sessions. Never forwarded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum PeerRequest {
-    /// The sockets of a target.
+    /// Lists the matching sockets.
     Sockets(Target),
-    /// How many sockets a target has, and the first of them.
+    /// Counts the matching sockets and returns one page of them.
     Page {
         target: Target,
         after: Option<String>,
         limit: usize,
     },
-    /// The rooms of a namespace and their sizes.
+    /// Lists the rooms of a namespace with their member counts.
     Rooms { namespace: String },
-    /// Do something with the sockets of a target.
+    /// Applies an action to the matching sockets.
     Act { target: Target, act: SocketAction },
-    /// The session of this id, if it is a good one.
+    /// Returns the session with this id, if it is valid.
     Session { id: String },
-    /// A request of replication.
+    /// A replication request.
     Sync(SyncRequest),
-    /// A session was made, or given another end. From or to a release that does not replicate.
+    /// A session was created or its expiry changed. Only for releases that do not replicate.
     #[serde(rename = "Made")]
     SessionCreated(Session),
-    /// Sessions have ended. From or to a release that does not replicate.
+    /// Sessions were revoked. Only for releases that do not replicate.
     Revoked(Vec<Revocation>),
-    /// The last values of conflated rooms, by namespace and name.
+    /// Returns the latest values of conflated rooms, given as namespace and name.
     Latest { rooms: Vec<(String, String)> },
-    /// Somebody looks by the admin UI: what is there to see?
+    /// Starts reporting to the Admin UI, and returns the current sockets.
     Watch,
-    /// What is shown to those who look is not all right any more.
+    /// Tells connected Admin UIs to reload their state.
     #[serde(rename = "LookAgain")]
     RefreshAdminView,
-    /// An event for this node's handler.
+    /// An event for the peer's handler.
     ServerEvent {
         event: String,
         args: Vec<Box<RawValue>>,
     },
-    /// Which users came and went in rooms with presence. The answer is the number up to which they are known.
+    /// A page of presence changes. The response is the acknowledged sequence number.
     Presence {
         node: String,
         boot: u64,
         page: PresencePage,
     },
-    /// The acknowledgements of an emit that was forwarded.
+    /// Returns the acknowledgements of a forwarded emit.
     Collect {
         from: String,
         call: u64,
@@ -71,13 +72,13 @@ pub(super) enum PeerRequest {
 }
 
 impl Relay {
-    /// Answers a peer.
+    /// Decodes and serves a peer's request.
     pub(super) async fn handle_rpc(&self, from: &Peer, request: Bytes) -> Bytes {
         match (serde_json::from_slice(&request), self.local()) {
-            // The store is there before the rest of the node.
+            // Replication needs only the store, which is ready before the rest of the node.
             (Ok(PeerRequest::Sync(request)), _) => self.respond(&from.name, request).await,
             (Ok(request), Some(local)) => self.dispatch_rpc(local, request).await,
-            // Nothing is no answer; the peer counts this node as silent.
+            // An empty response makes the peer count this node as unresponsive.
             _ => Bytes::new(),
         }
     }
@@ -140,7 +141,8 @@ impl Relay {
     }
 }
 
-/// Asks all live peers; returns the answers that could be read and the names of the silent.
+/// Sends a request to all live peers. Returns the decoded responses and the names of the peers that
+/// gave none.
 pub(super) async fn request_all<T: DeserializeOwned>(
     cluster: &Cluster,
     request: &PeerRequest,
@@ -148,7 +150,8 @@ pub(super) async fn request_all<T: DeserializeOwned>(
     request_peers(cluster, &cluster.peers(), request, REQUEST_TIMEOUT).await
 }
 
-/// Asks some peers; returns the answers that could be read and the names of the silent.
+/// Sends a request to `peers`. Returns the decoded responses and the names of the peers that gave
+/// none.
 pub(super) async fn request_peers<T: DeserializeOwned>(
     cluster: &Cluster,
     peers: &[Arc<str>],
@@ -172,15 +175,15 @@ pub(super) async fn request_peers<T: DeserializeOwned>(
     (read, unresponsive)
 }
 
-/// As it travels.
+/// Encodes a request or response as JSON.
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    // None of these types has keys or values that JSON cannot take.
+    // Cannot fail: JSON can represent all keys and values of these types.
     serde_json::to_vec(value)
         .map(Bytes::from)
         .unwrap_or_default()
 }
 
-/// The rooms of several nodes, each with the sum of its members.
+/// Adds the member counts in `more` to `into`.
 pub(super) fn add_rooms(into: &mut BTreeMap<Arc<str>, usize>, more: BTreeMap<Arc<str>, usize>) {
     for (room, members) in more {
         *into.entry(room).or_default() += members;

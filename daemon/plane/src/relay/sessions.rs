@@ -1,8 +1,8 @@
-//! Sessions that were made on another node. They are replicated; one that a node does not have all the same,
-//! as it is on its way or was made by a release that does not replicate, is asked for, and kept like its own.
+//! Looks up sessions that were created on another node.
 //!
-//! Many who ask for the same session share one question, and that nobody has it is remembered for a
-//! moment.
+//! Sessions are replicated, but one may still be in transit or come from a release that does not
+//! replicate. It is then fetched from peers and stored locally. Concurrent lookups of one session
+//! share a request (singleflight), and misses are cached briefly.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -19,25 +19,25 @@ use super::{
 };
 use crate::{clock::now_ms, hub::LocalNode, locks::lock};
 
-/// How long a peer may take to say whether it has a session.
+/// Timeout for a peer to respond to a session lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Questions under way at once, each for another session; those beyond are to be tried again.
+/// Maximum number of distinct sessions being looked up at once. Further lookups fail with `Busy`.
 const MAX_LOOKUPS_IN_FLIGHT: usize = 1024;
 
-/// How long it is remembered that nobody has a session. One that is made meanwhile is told.
+/// How long a miss is cached. A session that is created meanwhile is pushed to this node anyway.
 const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(2);
 
-/// Of how many sessions that is remembered.
+/// Maximum number of cached misses.
 const NEGATIVE_CACHE_CAPACITY: usize = 4096;
 
-/// Why it is not known whether there is such a session. Worth trying again.
+/// A lookup could not determine whether a session exists. Safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionLookupError {
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A node that may have it did not answer.
+    /// Peers that may have the session did not respond.
     #[error("not every node answered: {}", .0.join(", "))]
     Unresponsive(Vec<Arc<str>>),
     /// The session may exist on nodes that this one has not met or cannot reach.
@@ -46,28 +46,27 @@ pub enum SessionLookupError {
     /// An application's sessions cannot be read from MongoDB.
     #[error("MongoDB: {0}")]
     Mongo(String),
-    /// Too many are being asked for.
+    /// Too many lookups are in flight.
     #[error("too many sessions are being asked for")]
     Busy,
 }
 
-/// What came of asking.
 type LookupResult = Result<Option<Session>, SessionLookupError>;
 
-/// What this node keeps of the cluster's sessions.
+/// State for session lookups.
 #[derive(Default)]
 pub(super) struct Sessions {
     store: OnceLock<Store>,
-    /// Sessions that the peers are being asked for.
+    /// Lookups in flight, by session id.
     in_flight: Mutex<HashMap<Arc<str>, watch::Receiver<Option<LookupResult>>>>,
     misses: Mutex<NegativeCache>,
 }
 
-/// Sessions that nobody has, and when that was found.
+/// Ids of sessions that no node had, with the time of the lookup.
 #[derive(Default)]
 struct NegativeCache {
     missed_at: HashMap<Arc<str>, Instant>,
-    /// The same in order.
+    /// The entries of `missed_at`, oldest first.
     order: VecDeque<(Instant, Arc<str>)>,
 }
 
@@ -97,18 +96,18 @@ impl NegativeCache {
 }
 
 impl Relay {
-    /// Where the node's sessions are. To be called before clients come.
+    /// Sets the store that holds sessions. Call before accepting clients.
     pub fn set_session_store(&self, store: Store) {
         let _ = self.sessions.store.set(store);
     }
 
-    /// The store, if sessions are kept.
+    /// Returns the session store, if one is set.
     pub(super) fn store(&self) -> Option<&Store> {
         self.sessions.store.get()
     }
 
-    /// The session of this id, wherever it was made. One that has expired is given if no other is
-    /// found; the caller judges.
+    /// Looks up a session locally, then on peers. Returns an expired session if no valid one is
+    /// found, so the caller must check the expiry.
     pub async fn session(self: &Arc<Self>, id: &str) -> LookupResult {
         let Some(store) = self.store() else {
             return Ok(None);
@@ -126,8 +125,8 @@ impl Relay {
         }
     }
 
-    /// A session was made, or given another end: the peers keep it too, and their sockets that live
-    /// under it learn their new end. `superseded` revokes an earlier version that would have lasted longer.
+    /// Replicates a new session or a changed expiry, and updates the session's sockets on all
+    /// nodes. `superseded` revokes an earlier version that would have lasted longer.
     pub async fn replicate_session(
         &self,
         local: &LocalNode,
@@ -136,20 +135,20 @@ impl Relay {
     ) {
         let hub = &local.hub;
         let here = hub.renew_session(&session.user, &session.id, session.expires_ms);
-        // In this order the revocation closes no socket.
+        // The session goes first, so that the revocation closes no socket.
         let mut records = vec![ReplicatedRecord::Session(session.clone())];
         records.extend(superseded.map(ReplicatedRecord::Revocation));
         tokio::join!(here, self.replicate(records));
     }
 
-    /// A peer made a session.
+    /// Stores a session pushed by a peer whose release does not replicate.
     pub(super) async fn receive_session(&self, session: Session) {
         if let Err(error) = self.store_peer_session(session).await {
             tracing::warn!(%error, "a peer's session could not be kept");
         }
     }
 
-    /// Keeps a peer's session, if it counts here; says whether it does.
+    /// Stores a peer's session, and returns whether the store accepted it.
     async fn store_peer_session(&self, session: Session) -> Result<bool, StoreError> {
         let (Some(store), Some(local)) = (self.store(), self.local()) else {
             return Ok(false);
@@ -157,7 +156,7 @@ impl Relay {
         let is_accepted = store.merge_session(session.clone()).await?;
         if is_accepted {
             lock(&self.sessions.misses).remove(&session.id);
-            // Also where one of the same id has just been ended.
+            // This also clears a recent end of a session with the same id.
             let hub = &local.hub;
             hub.renew_session(&session.user, &session.id, session.expires_ms)
                 .await;
@@ -165,7 +164,7 @@ impl Relay {
         Ok(is_accepted)
     }
 
-    /// Answers a peer that looks for a session; no answer if the store fails.
+    /// Serves a peer's session lookup. The response is empty if the store fails.
     pub(super) async fn respond_with_session(&self, id: &str) -> bytes::Bytes {
         let Some(store) = self.store() else {
             return encode(&None::<Session>);
@@ -176,14 +175,14 @@ impl Relay {
         }
     }
 
-    /// Asks the peers, once for all who ask at the same time.
+    /// Looks up a session on peers, through the negative cache and any lookup in flight.
     async fn look_up_on_peers(self: &Arc<Self>, id: &str) -> LookupResult {
         if lock(&self.sessions.misses).contains(id, Instant::now()) {
             return Ok(None);
         }
         let mut lookup = self.join_or_start_lookup(id)?;
         let lookup = lookup.wait_for(Option::is_some).await;
-        // The question's task says something before it ends, unless it panicked.
+        // The lookup task always sends a result, unless it panicked.
         let lookup = lookup.ok().and_then(|lookup| lookup.clone());
         lookup.unwrap_or(Err(SessionLookupError::Busy))
     }
@@ -206,7 +205,7 @@ impl Relay {
         let relay = self.clone();
         tokio::spawn(async move {
             let result = relay.query_peers_for_session(&id).await;
-            // Remembered before the flight is gone, so that nobody asks in between.
+            // Cache the miss before removing the lookup, so that no new one starts in between.
             if result == Ok(None) {
                 lock(&relay.sessions.misses).add(id.clone(), Instant::now());
             }
@@ -216,7 +215,7 @@ impl Relay {
         Ok(lookup)
     }
 
-    /// Asks all live peers; the first that has a session that counts is enough.
+    /// Queries all live peers, and returns the first session that the local store accepts.
     async fn query_peers_for_session(&self, id: &str) -> LookupResult {
         let Some(cluster) = self.cluster() else {
             return Ok(None);
@@ -237,7 +236,8 @@ impl Relay {
         while let Some(response) = requests.join_next().await {
             match response {
                 Ok((_, Some(Ok(Some(session))))) if *session.id == *id => {
-                    // One that was ended here is not let in by a peer that has not heard of it.
+                    // The store rejects a session that was revoked here, even if the peer does not
+                    // know that yet.
                     if self.store_peer_session(session.clone()).await? {
                         return Ok(Some(session));
                     }

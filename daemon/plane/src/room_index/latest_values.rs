@@ -1,8 +1,8 @@
-//! The last value of each conflated room, for those who subscribe later, and the stamps that put
-//! the values of a room in one order.
+//! Cache of each conflated room's latest value, for late subscribers. Also assigns the stamps that
+//! order a room's values.
 //!
-//! A node without members of a room is not told its values by the peers, so what it has may be old:
-//! it asks them when the first member comes, and takes what was accepted later than its own.
+//! Peers send no values to a node without members in the room, so a cached value may be stale. When
+//! the first member joins, the node fetches the peers' values and keeps the newest.
 
 use std::{
     collections::HashMap,
@@ -15,34 +15,34 @@ use crate::{
     locks::{StripedLocks, lock},
 };
 
-/// Rooms remembered in each stripe, 128 Ki in all. Beyond it the one that was written to the
-/// longest ago gives way: its next subscriber starts without a last value.
+/// Capacity of one stripe; 128 Ki rooms in total. The least recently written rooms are evicted, and
+/// their next subscriber starts without a value.
 const MAX_ROOMS_PER_STRIPE: usize = 2048;
 
 #[derive(Debug, Default)]
 struct Stripe {
-    /// The last stamp given out. Stamps rise within a stripe, and so within a room, even for a
-    /// room that was forgotten and came back.
+    /// The last stamp assigned. Stamps increase per stripe, and so per room, even across an
+    /// eviction.
     stamp: u64,
     rooms: HashMap<(NamespaceId, Arc<str>), LatestValue>,
 }
 
-/// A room's last value.
+/// A room's latest value.
 #[derive(Clone, Debug)]
 pub(crate) struct LatestValue {
-    /// Its place among the room's values on this node.
+    /// Orders the room's values on this node.
     stamp: u64,
-    /// When a node accepted it.
+    /// When this node or a peer accepted the value.
     pub(crate) accepted_at: Instant,
     pub(crate) emit: Arc<Emit>,
 }
 
-/// The last values.
+/// The latest value of each conflated room, behind striped locks.
 #[derive(Debug, Default)]
 pub(crate) struct LatestValues(StripedLocks<Mutex<Stripe>, 64>);
 
 impl LatestValues {
-    /// Stamps a room's next value and remembers it.
+    /// Stamps and stores a room's next value.
     pub(crate) fn put(
         &self,
         namespace: NamespaceId,
@@ -52,9 +52,11 @@ impl LatestValues {
         self.stripe(room).put(namespace, room, Instant::now(), make)
     }
 
-    /// The same for a value that another node accepted a while ago, unless a later one is known, or
-    /// the same: nodes measure an age from when a value reached them, so two that have one value
-    /// disagree a little on its age.
+    /// Stores a value that a peer accepted at `accepted_at`, unless the cached value is newer or
+    /// equal.
+    ///
+    /// The equality check is needed because each node measures age from its own time of receipt, so
+    /// two nodes disagree slightly on the age of the same value.
     pub(crate) fn put_if_newer(
         &self,
         namespace: NamespaceId,
@@ -76,7 +78,7 @@ impl LatestValues {
         Some(stripe.put(namespace, room, accepted_at, make))
     }
 
-    /// A room's last value.
+    /// Returns a room's latest value.
     pub(crate) fn find(&self, namespace: NamespaceId, room: &Arc<str>) -> Option<LatestValue> {
         let stripe = self.stripe(room);
         stripe.rooms.get(&(namespace, room.clone())).cloned()
@@ -110,7 +112,7 @@ impl Stripe {
         emit
     }
 
-    /// Forgets the older half of a sixteenth: one look at all rooms for many insertions.
+    /// Evicts the oldest 1/32 of the rooms, which amortizes the scan over many insertions.
     fn evict_oldest(&mut self) {
         let mut stamps: Vec<u64> = self.rooms.values().map(|value| value.stamp).collect();
         let (_, bound, _) = stamps.select_nth_unstable(MAX_ROOMS_PER_STRIPE / 32);

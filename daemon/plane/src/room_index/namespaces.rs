@@ -1,7 +1,7 @@
-//! Namespaces by number, so that rooms are found without comparing two names.
+//! Interns namespace names as ids, so that a room lookup compares only one string.
 //!
-//! Those that the operator has named are few and stay. Others are there for as long as somebody is in
-//! them: what clients make up must not fill the memory.
+//! Configured namespaces are few and permanent. Dynamic ones are reference-counted by their
+//! sockets, so that names invented by clients cannot exhaust memory.
 
 use std::{
     collections::HashMap,
@@ -10,13 +10,13 @@ use std::{
 
 use crate::event::NamespaceId;
 
-/// Namespaces that a node has at once.
+/// Maximum number of namespaces on a node at one time.
 const MAX_NAMESPACES: usize = 10_000;
 
-/// The number of no namespace: nobody is in it.
+/// Sentinel id of a namespace that does not exist and has no sockets.
 pub(crate) const NO_NAMESPACE: NamespaceId = 0;
 
-/// The namespaces that are used on this node.
+/// The namespaces in use on this node.
 #[derive(Debug, Default)]
 pub(crate) struct Namespaces(RwLock<NamespaceTable>);
 
@@ -24,36 +24,38 @@ pub(crate) struct Namespaces(RwLock<NamespaceTable>);
 struct NamespaceTable {
     by_name: HashMap<Arc<str>, NamespaceEntry>,
     names: HashMap<NamespaceId, Arc<str>>,
-    /// The latest number. None is given twice: what is on its way must not reach another namespace.
+    /// The last id assigned. Ids are never reused, so that an emit in flight cannot reach another
+    /// namespace.
     last_id: NamespaceId,
 }
 
 #[derive(Debug)]
 struct NamespaceEntry {
     id: NamespaceId,
-    /// Sockets in it; none of a namespace that stays.
+    /// Number of sockets in a dynamic namespace; `None` for a permanent one.
     ref_count: Option<usize>,
 }
 
 impl Namespaces {
-    /// The number of a name that is in use.
+    /// Returns the id of a namespace that is in use.
     pub(crate) fn find(&self, name: &str) -> Option<NamespaceId> {
         self.read().by_name.get(name).map(|entry| entry.id)
     }
 
-    /// The name of a number.
+    /// Returns the name of a namespace.
     pub(crate) fn name(&self, id: NamespaceId) -> Option<Arc<str>> {
         self.read().names.get(&id).cloned()
     }
 
-    /// All of them.
+    /// Returns the id and name of every namespace.
     pub(crate) fn all(&self) -> Vec<(NamespaceId, Arc<str>)> {
         let table = self.read();
         let names = table.names.iter();
         names.map(|(id, name)| (*id, name.clone())).collect()
     }
 
-    /// The number of a name that stays, new if need be; `None` when there are too many.
+    /// Returns a namespace's id, creating a permanent entry if needed. Returns `None` if the table
+    /// is full.
     pub(crate) fn intern(&self, name: &str) -> Option<NamespaceId> {
         if let Some(id) = self.find(name) {
             return Some(id);
@@ -61,7 +63,7 @@ impl Namespaces {
         self.write().get_or_insert(name, None).map(|entry| entry.id)
     }
 
-    /// The same for a socket that comes into a namespace which may go with it.
+    /// Like `intern`, but creates a dynamic entry, and counts one socket in it.
     pub(crate) fn acquire(&self, name: &str) -> Option<NamespaceId> {
         let mut table = self.write();
         let entry = table.get_or_insert(name, Some(0))?;
@@ -69,7 +71,7 @@ impl Namespaces {
         Some(entry.id)
     }
 
-    /// A socket has gone, however it came.
+    /// Counts one socket out, and removes a dynamic namespace with its last socket.
     pub(crate) fn release(&self, name: &str) {
         let is_dynamic = |entry: &NamespaceEntry| entry.ref_count.is_some();
         if !self.read().by_name.get(name).is_some_and(is_dynamic) {

@@ -1,13 +1,13 @@
-//! Which users are in the rooms of channels with presence, on this node and on the others.
+//! Presence: which users are in each presence-enabled room, across the cluster.
 //!
-//! Shards say who comes and goes here; the relay tells the other nodes, hears from them, and sends the
-//! rooms' members what this says. Each node tells its own clients by its own view, in which a user comes
-//! and goes by turns: so what a client hears pairs, whatever becomes of other nodes.
+//! Shards report local joins and leaves. The relay syncs them with peers and emits the resulting
+//! events to room members. Each node notifies its clients from its own view, in which a user's joins
+//! and leaves alternate, so clients see matching pairs even if other nodes fail.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | `own` | PURE: the users here, and what has changed since a peer heard |
-//! | `view` | PURE: the users anywhere, and what members are told |
+//! | `local_users` | PURE: this node's users, and their change log for peers |
+//! | `view` | PURE: the users of all nodes, and the events for room members |
 
 mod local_users;
 mod view;
@@ -33,13 +33,13 @@ pub(crate) struct RoomUser {
     pub(crate) user: Arc<str>,
 }
 
-/// Who is where.
+/// Presence state of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
     state: Mutex<State>,
-    /// Notified when members may have to be told.
+    /// Notified when there may be events for room members.
     pub(crate) view_changed: Notify,
-    /// Notified when peers may have to be told.
+    /// Notified when there may be changes for peers.
     pub(crate) local_changed: Notify,
 }
 
@@ -50,7 +50,7 @@ struct State {
 }
 
 impl Presence {
-    /// A socket of a user has come into a room.
+    /// Records that one of a user's sockets joined a room.
     pub(crate) fn enter(&self, room_user: RoomUser, socket: &Arc<str>) {
         let mut state = self.state();
         if state.local.enter(&room_user) {
@@ -62,7 +62,7 @@ impl Presence {
         self.view_changed.notify_one();
     }
 
-    /// One has left it.
+    /// Records that one of a user's sockets left a room.
     pub(crate) fn leave(&self, room_user: &RoomUser) {
         let mut state = self.state();
         if !state.local.leave(room_user) {
@@ -74,28 +74,30 @@ impl Presence {
         self.view_changed.notify_one();
     }
 
-    /// A socket was about to leave a room and stays: it may have forgotten who is there.
+    /// Queues the user list for a socket that rejoined before its leave took effect, and may have
+    /// discarded its list.
     pub(crate) fn resend_user_list(&self, room_user: &RoomUser, socket: &Arc<str>) {
         self.state().view.queue_user_list(room_user, socket);
         self.view_changed.notify_one();
     }
 
-    /// The next that members are to be told now, or when there may be more.
+    /// Returns the next event that is due, or else the time at which to check again.
     pub(crate) fn next_event(&self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
         self.state().view.next_event(now)
     }
 
-    /// What a peer is to hear next, and how much it has heard before.
+    /// Returns the next page of changes for a peer, and the progress that the page starts from.
     pub(crate) fn next_page(&self, progress: PeerProgress) -> (PresencePage, PeerProgress) {
         self.state().local.next_page(progress)
     }
 
-    /// All peers have heard everything up to this number.
+    /// Prunes the leaves up to sequence `number`, which all peers have acknowledged.
     pub(crate) fn prune_acked(&self, number: u64) {
         self.state().local.prune(number);
     }
 
-    /// A peer tells of its users; returns up to which number this node knows them.
+    /// Applies a page from a peer. Returns the sequence number up to which that peer's users are
+    /// now known.
     pub(crate) fn apply_page(&self, node: &str, boot: u64, page: PresencePage) -> u64 {
         let known = self
             .state()
@@ -105,7 +107,7 @@ impl Presence {
         known
     }
 
-    /// These peers are there; what others had is gone.
+    /// Removes the users of all peers other than `nodes`.
     pub(crate) fn retain_peers(&self, nodes: &[Arc<str>]) {
         self.state().view.retain_peers(nodes, Instant::now());
         self.view_changed.notify_one();
@@ -135,7 +137,7 @@ mod tests {
         }
     }
 
-    /// Hands on what a node has said, as the relay does.
+    /// Syncs all of `from`'s changes to `to`, as the relay does.
     fn sync_pages(from: &Presence, to: &Presence, progress: &mut PeerProgress) {
         for _ in 0..1000 {
             let (page, before) = from.next_page(*progress);
@@ -151,8 +153,8 @@ mod tests {
     }
 
     proptest! {
-        /// Two nodes, one of which hears of the other by messages that may be lost, and forgets it now
-        /// and then. In the end it knows who is there, and its clients heard of each by turns.
+        /// One node syncs from another over a lossy link and sometimes drops its state. The view
+        /// must converge, and each user's joins and leaves must alternate.
         #[test]
         fn joins_and_leaves_alternate_and_converge(
             steps in proptest::collection::vec((0u8..6, any::<u8>()), 0..80))
@@ -185,7 +187,7 @@ mod tests {
                     3 if count.1 > 0 => { there.leave(&who); count.1 -= 1; }
                     4 => sync_pages(&there, &here, &mut acked),
                     5 if user < 40 => { here.retain_peers(&[]); now += Duration::from_secs(1); }
-                    // An answer that was lost.
+                    // Simulate a lost response.
                     5 if user < 80 => { here.apply_page("other", 1, there.next_page(acked).0); }
                     5 if user < 120 => there.prune_acked(acked.upto),
                     _ => now += Duration::from_millis(u64::from(user) * 20),

@@ -1,6 +1,7 @@
-//! Which shards have members of which rooms. Written when a room's first member comes to a shard
-//! and when its last one leaves; read once per emit. Where the node is one of several, the others
-//! are told of a room's first member on the node and of its last.
+//! Tracks which shards have members in each room.
+//!
+//! Written when a shard gains its first or loses its last member of a room; read once per emit. In
+//! a cluster, the node's first and last member also announce and withdraw its interest to peers.
 
 use std::{
     collections::HashMap,
@@ -14,22 +15,24 @@ use crate::{
 
 type Rooms = HashMap<NamespaceId, HashMap<Arc<str>, RoomEntry>>;
 
-/// Where a room has members.
+/// The shards with members in one room.
 #[derive(Clone, Copy, Debug, Default)]
 struct RoomEntry {
-    /// The shards, one bit each.
+    /// Bitmask of shards.
     shards: u64,
-    /// The number under which the peers are told of it; 0 if there are none to tell.
+    /// Sequence number of the interest announcement; 0 without a cluster.
     interest_seq: u64,
 }
 
-/// The node-wide register of rooms with members. Emits to different rooms seldom meet.
+/// Node-wide registry of non-empty rooms. Striped, so that emits to different rooms rarely contend.
 #[derive(Debug, Default)]
 pub struct RoomRegistry(StripedLocks<RwLock<Rooms>, 64>);
 
 impl RoomRegistry {
-    /// A shard has members of a room. Done before the join is acknowledged. If the node had none,
-    /// `announce` tells the peers, under the room's lock: what they are told has one order.
+    /// Registers a shard for a room; must precede the join's acknowledgement.
+    ///
+    /// Calls `announce` for the node's first member, under the room's lock, so that peers see
+    /// announcements and withdrawals in order.
     pub(crate) fn add(
         &self,
         namespace: NamespaceId,
@@ -46,7 +49,7 @@ impl RoomRegistry {
         members.shards |= 1 << shard;
     }
 
-    /// A shard has no more members of a room. If no shard has, `withdraw` tells the peers.
+    /// Unregisters a shard from a room, and calls `withdraw` if it was the last.
     pub(crate) fn remove(
         &self,
         namespace: NamespaceId,
@@ -67,12 +70,12 @@ impl RoomRegistry {
         }
     }
 
-    /// The shards that have members, one bit each.
+    /// Returns the bitmask of shards with members in a room.
     pub(crate) fn shards(&self, namespace: NamespaceId, room: &str) -> u64 {
         self.find(namespace, room).shards
     }
 
-    /// The number under which the peers are told of a room with members.
+    /// Returns the sequence number under which a room was announced to peers.
     pub(crate) fn interest_seq(&self, namespace: NamespaceId, room: &str) -> u64 {
         self.find(namespace, room).interest_seq
     }
@@ -83,7 +86,7 @@ impl RoomRegistry {
         members.copied().unwrap_or_default()
     }
 
-    /// How many rooms have members on this node.
+    /// Returns the number of non-empty rooms on this node.
     pub fn len(&self) -> usize {
         let stripes = self.0.stripes.iter().map(read);
         stripes

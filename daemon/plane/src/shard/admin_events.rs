@@ -1,8 +1,8 @@
-//! What is told to whoever looks by the admin UI. While nobody does, each of these is one look at a
-//! field of the shard's own; while somebody does, a note in a bounded queue, and nothing waits.
+//! Reports a shard's activity to the Admin UI.
 //!
-//! There are bounds on how much is told. Beyond them events are left out and counted; of sockets
-//! and rooms that are left out, whoever looks is shown all anew.
+//! Without an admin, each report is a single field check. With one, it is a non-blocking push to a
+//! bounded queue. Reports are rate-limited: excess events are dropped and counted, and a dropped
+//! socket or room change makes the Admin UI reload its state.
 
 use std::{sync::Arc, time::Instant};
 
@@ -22,23 +22,24 @@ use crate::{
     protocol::reason::Reason,
 };
 
-/// Events of clients and to clients that a shard tells in a second.
+/// Maximum client events, inbound and outbound, that a shard reports per second.
 const EVENTS_PER_SECOND: u32 = 100;
 
-/// Changes of sockets and rooms that a shard tells in a second, and at once.
+/// Rate per second and burst size for reports of socket and room changes.
 const CHANGE_RATE_AND_BURST: (u32, u32) = (250, 1000);
 
-/// Somebody looks.
+/// A shard's reporting state while an Admin UI is connected.
 pub(super) struct AdminWatch {
     queue: Arc<AdminEventQueue>,
-    /// The admin UI's own namespace, of which no events are told: each would lead to another.
+    /// The Admin UI's own namespace. Its events are not reported, because each report would cause
+    /// another.
     admin_namespace: Option<NamespaceId>,
     event_limiter: TokenBucket,
     change_limiter: TokenBucket,
 }
 
 impl ShardState {
-    /// Somebody looks: some of the sockets that there are. What happens to them from here on is told.
+    /// Starts reporting, and returns up to `MAX_LISTED_SOCKETS` of the connected sockets.
     pub fn start_admin_watch(&mut self, queue: &Arc<AdminEventQueue>) -> Vec<AdminSocketView> {
         if self.admin_watch.is_none() {
             let now = Instant::now();
@@ -67,12 +68,12 @@ impl ShardState {
             .collect()
     }
 
-    /// Nobody looks any more.
+    /// Stops reporting to the Admin UI.
     pub fn stop_admin_watch(&mut self) {
         self.admin_watch = None;
     }
 
-    /// Has something carried out for each member of a room.
+    /// Applies an effect to each member of a room.
     pub fn apply_to_members(&mut self, namespace: &str, room: &str, effect: impl Fn() -> Effect) {
         let Some(namespace) = self.plane.room_index.namespaces.find(namespace) else {
             return;
@@ -85,7 +86,7 @@ impl ShardState {
         }
     }
 
-    /// How many sockets of this shard are in each namespace.
+    /// Returns the number of this shard's sockets in each non-empty namespace.
     pub fn namespace_sizes(&self) -> Vec<(Arc<str>, usize)> {
         let namespaces = &self.plane.room_index.namespaces;
         let named = namespaces.all().into_iter();
@@ -94,7 +95,6 @@ impl ShardState {
         sized.filter(|(_, sockets)| *sockets > 0).collect()
     }
 
-    /// A socket is in.
     pub(super) fn report_connected(&mut self, index: SocketIndex) {
         if self.admin_watch.is_some()
             && let Some(view) = self.admin_socket_view(index)
@@ -103,7 +103,7 @@ impl ShardState {
         }
     }
 
-    /// A socket is about to leave its rooms and go.
+    /// Reports a disconnect. Call before the socket leaves its rooms.
     pub(super) fn report_disconnected(&mut self, index: SocketIndex, reason: Reason) {
         if self.admin_watch.is_some() {
             let rooms = self.named_rooms(index);
@@ -115,7 +115,6 @@ impl ShardState {
         }
     }
 
-    /// A socket has joined a room.
     pub(super) fn report_joined(&mut self, index: SocketIndex, room: &Arc<str>) {
         if self.admin_watch.is_some() {
             self.push_admin_change(AdminEventKind::Joined(
@@ -125,14 +124,13 @@ impl ShardState {
         }
     }
 
-    /// A socket has left a room.
     pub(super) fn report_left(&mut self, index: SocketIndex, room: &str) {
         if self.admin_watch.is_some() {
             self.push_admin_change(AdminEventKind::Left(self.socket_name(index), room.into()));
         }
     }
 
-    /// A connection has changed over to another transport.
+    /// Reports the new transport for each of a connection's sockets.
     pub(super) fn report_upgraded(&mut self, key: ConnectionKey) {
         if self.admin_watch.is_none() {
             return;
@@ -146,7 +144,7 @@ impl ShardState {
         }
     }
 
-    /// A client sent an event.
+    /// Reports an event received from a client.
     pub(super) fn report_received(&mut self, index: SocketIndex, data: &str) {
         let namespace = self.sockets[index as usize].namespace;
         if self.take_event_budget(namespace, 1) > 0 {
@@ -157,7 +155,7 @@ impl ShardState {
         }
     }
 
-    /// A handler sends a socket an event of its own.
+    /// Reports an event that a handler sent directly to a socket.
     pub(super) fn report_handler_emit(&mut self, key: SocketKey, event: &Event) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -171,7 +169,7 @@ impl ShardState {
         }
     }
 
-    /// Sockets of one namespace are sent emits.
+    /// Reports the delivery of `emits` to `targets`, which are all in one namespace.
     pub(super) fn report_sent(&mut self, targets: &[SocketIndex], emits: &[Arc<Emit>]) {
         if self.admin_watch.is_none() || targets.is_empty() {
             return;
@@ -188,7 +186,7 @@ impl ShardState {
         }
     }
 
-    /// How many of so many events of a namespace may be told; the others are counted.
+    /// Returns how many of `requested` events may be reported, and counts the rest as dropped.
     fn take_event_budget(&mut self, namespace: NamespaceId, requested: usize) -> usize {
         let Some(watch) = &mut self.admin_watch else {
             return 0;
@@ -239,13 +237,13 @@ impl ShardState {
         })
     }
 
-    /// The namespace and the id of a socket that exists.
+    /// Returns the namespace name and id of an existing socket.
     fn socket_name(&self, index: SocketIndex) -> SocketName {
         let socket = &self.sockets[index as usize];
         (socket.namespace_name.clone(), socket.id.clone())
     }
 
-    /// The rooms of a socket that have names.
+    /// Returns a socket's rooms, excluding `BROADCAST_ROOM`.
     pub(super) fn named_rooms(&self, index: SocketIndex) -> Vec<Arc<str>> {
         let rooms = self
             .rooms

@@ -1,7 +1,7 @@
-//! Admission: what the control plane decides over a CONNECT before the shard lets a client in.
+//! Admission: authenticates a CONNECT and finds its recovery record.
 //!
-//! The handler says whether and as whom; then a client that comes back under a `pid` gets its
-//! record, if it is still that user's and the history can prove what was missed.
+//! The handler decides whether to accept the client and as which user. A client that presents a
+//! `pid` then takes over its record, if that still belongs to the same user.
 
 use serde_json::value::RawValue;
 use tidings_storage::json;
@@ -12,7 +12,7 @@ use crate::{
     recovery::socket_state::SocketStart,
 };
 
-/// Decides over a CONNECT.
+/// Decides on a CONNECT. Runs on the control plane.
 pub(crate) async fn admit(
     plane: &DataPlane,
     request: ConnectRequest,
@@ -30,7 +30,7 @@ pub(crate) async fn admit(
     Ok((admission, start))
 }
 
-/// Decides over a CONNECT at once, where neither the handler nor a record must be waited for.
+/// Fast path for `admit`. Returns `None` if the handler or a record lookup would have to wait.
 pub(crate) fn admit_now(
     plane: &DataPlane,
     request: &ConnectRequest,
@@ -44,9 +44,9 @@ pub(crate) fn admit_now(
     Some(decided.map(|admission| (admission, start)))
 }
 
-/// Whether a client may recover, and what it presents for it.
+/// The recovery parameters of a CONNECT.
 enum RecoveryRequest {
-    /// It may not, or does not want to.
+    /// The namespace has no recovery, or the client opted out.
     Disabled,
     Enabled {
         pid: Option<String>,
@@ -63,7 +63,7 @@ impl RecoveryRequest {
         if !recoverable || !request.handshake.recovery {
             return RecoveryRequest::Disabled;
         }
-        // All else of the payload is the handler's.
+        // The rest of the payload belongs to the handler.
         let auth = request.auth.as_deref().map_or("null", RawValue::get);
         let found = json::members(auth, ["pid", "offset", "recovery"]);
         let [pid, offset, recovery] = found.unwrap_or_default();
@@ -77,8 +77,8 @@ impl RecoveryRequest {
     }
 }
 
-/// What a string says; of one that was cut within a character, which is nobody's `pid` and proves
-/// nothing as an offset, the JSON.
+/// Returns the value of a JSON string, or `None` for other types. A string with a lone surrogate
+/// yields its raw JSON, which matches no `pid` or offset.
 fn string_value(member: &RawValue) -> Option<String> {
     let json = member.get();
     let is_string = json.starts_with('"');

@@ -1,5 +1,4 @@
-//! Sockets over which an application decides before their CONNECT is answered: a linked backend, or whoever the
-//! handler asks.
+//! Approval of a socket before its CONNECT is answered, by a linked server or through the handler.
 
 use std::time::Instant;
 
@@ -14,14 +13,14 @@ use crate::{
     transport::outbox::DropPolicy,
 };
 
-/// How far a socket's way in has come.
+/// The progress of a socket's admission.
 #[derive(Debug)]
 pub(super) enum ConnectPhase {
-    /// Nobody else knows of it yet.
+    /// The application does not know of the socket yet.
     Preparing,
-    /// An application decides over it; this is told once it may come in.
+    /// The application is deciding; the sender is signalled on approval.
     AwaitingApproval(oneshot::Sender<()>),
-    /// It has been let in, or nobody had to be asked.
+    /// The socket was approved, or needed no approval.
     Admitted,
 }
 
@@ -30,14 +29,15 @@ impl ConnectPhase {
         matches!(self, Self::Admitted)
     }
 
-    /// Whether the application may know of it.
+    /// Returns whether the application may know of the socket.
     pub(super) fn is_known_to_app(&self) -> bool {
         !matches!(self, Self::Preparing)
     }
 }
 
 impl ShardState {
-    /// Has an application decide over a socket, if one does: told once it lets it in.
+    /// Requests approval for a socket. Returns a receiver that is signalled on approval, or `None`
+    /// if none is needed.
     pub(super) fn request_approval(&mut self, key: SocketKey) -> Option<oneshot::Receiver<()>> {
         let handler = self.plane.handler.clone();
         let socket = self.socket(key)?;
@@ -54,10 +54,10 @@ impl ShardState {
         Some(approval_rx)
     }
 
-    /// A socket is let in: it goes on on its way.
+    /// Approves a socket, which resumes its CONNECT.
     pub(super) fn approve(&mut self, key: SocketKey) {
         let phase = self.socket(key).map(|socket| &mut socket.phase);
-        // Others are in already, by the word of another.
+        // Ignore duplicates: the socket may already have been approved.
         if let Some(phase @ ConnectPhase::AwaitingApproval(_)) = phase
             && let ConnectPhase::AwaitingApproval(approval_tx) =
                 std::mem::replace(phase, ConnectPhase::Admitted)
@@ -66,7 +66,7 @@ impl ShardState {
         }
     }
 
-    /// A socket that is on its way in is refused for good.
+    /// Rejects a connecting socket permanently, or disconnects one that is already connected.
     pub(super) fn reject(&mut self, key: SocketKey, message: &str, data: Option<&str>) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -80,7 +80,7 @@ impl ShardState {
         self.finish_rejection(key);
     }
 
-    /// A client was told that it is refused.
+    /// Removes a socket after its CONNECT_ERROR was queued.
     pub(super) fn finish_rejection(&mut self, key: SocketKey) {
         let Some(connection) = self.socket(key).map(|socket| socket.connection) else {
             return;
@@ -90,7 +90,8 @@ impl ShardState {
         self.arm_rejection_timeout(connection);
     }
 
-    /// A client was refused. If it is in no other namespace, it has some time to ask again.
+    /// Gives a rejected client without other namespaces a short time to retry before its connection
+    /// is closed.
     pub(super) fn arm_rejection_timeout(&mut self, key: ConnectionKey) {
         let timing = self.plane.settings.timing;
         let Some(connection) = self.connection(key) else {
@@ -102,7 +103,7 @@ impl ShardState {
         }
     }
 
-    /// Whoever decides cannot be asked: the client is to try again.
+    /// Closes the connection because no decision is available, so that the client retries.
     pub(super) fn defer_connect(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;

@@ -1,8 +1,8 @@
-//! Clients that are not read for now: they have said more to their backend than it can take, or say it
-//! faster than they may. What they say waits with them, so nothing of it is lost: a WebSocket is not read
-//! on, a POST is not answered yet.
+//! Backpressure: stops reading from a client that outpaces its linked server or its rate limit.
 //!
-//! A pause begins behind the event that was one too many. What was read with it waits here.
+//! Nothing is dropped: the WebSocket is not polled, and a POST is not answered, until reading
+//! resumes. A pause starts after the event that reached the limit; input that was read along with
+//! it is buffered here.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -20,44 +20,45 @@ use crate::{
     transport::reader::WsMessage,
 };
 
-/// Why a client is not read, and what it has said.
+/// Reasons why reading is paused, and the input buffered in the meantime.
 #[derive(Default)]
 pub(super) struct ReadPause {
-    /// Whether its backend has to make room first.
+    /// Whether the linked server's queue must have space first.
     awaits_queue_space: bool,
-    /// Whether the shard has to look first at what it asked for: it may be in a namespace by then.
+    /// Whether a CONNECT task must be polled first, which may admit the client before its next
+    /// packet.
     awaits_connect_start: bool,
-    /// Before when it may not go on in any case.
+    /// Earliest time at which reading may resume.
     not_before: Option<Instant>,
-    /// In order.
+    /// Buffered input, in order.
     unread: VecDeque<UnreadInput>,
 }
 
-/// What nobody has looked at.
+/// Input that was received but not yet handled.
 pub(super) enum UnreadInput {
-    /// A message, and the WebSocket that it came by.
+    /// A message and the id of the WebSocket that it arrived on.
     Message(u64, WsMessage),
-    /// Packets that were posted.
+    /// The remaining packets of a POST.
     Post(PendingPost),
 }
 
-/// Packets of one POST.
+/// A POST that has not been fully handled.
 pub(super) struct PendingPost {
     pub(super) body: Utf8Bytes,
-    /// Where those begin that were not looked at.
+    /// Byte offset of the first unhandled packet.
     pub(super) offset: usize,
-    /// Gets the answer.
+    /// Receives the response.
     pub(super) reply: oneshot::Sender<PostResponse>,
 }
 
 impl ReadPause {
-    /// Whether a POST waits.
+    /// Returns whether a POST is waiting for its response.
     pub(super) fn has_post(&self) -> bool {
         let mut unread = self.unread.iter();
         unread.any(|input| matches!(input, UnreadInput::Post(_)))
     }
 
-    /// Whether a POST will be answered in a moment: it waits for nothing but the shard.
+    /// Returns whether a POST is waiting only for a CONNECT task's first poll.
     pub(super) fn is_post_about_to_complete(&self) -> bool {
         self.awaits_connect_start
             && !self.awaits_queue_space
@@ -67,32 +68,32 @@ impl ReadPause {
 }
 
 impl ShardState {
-    /// A client is not read on before its backend has room for it.
+    /// Pauses reading until the client's linked server has queue space.
     pub(super) fn pause_for_queue_space(&mut self, key: ConnectionKey) {
         if let Some(pause) = self.begin_pause(key) {
             pause.awaits_queue_space = true;
         }
     }
 
-    /// A client that has asked for a namespace is not read on before the shard has looked at that.
+    /// Pauses reading until the client's CONNECT task has been polled once.
     pub(super) fn pause_for_connect(&mut self, key: ConnectionKey) {
         if let Some(pause) = self.begin_pause(key) {
             pause.awaits_connect_start = true;
         }
     }
 
-    /// The shard has looked at what a client asked for.
+    /// Ends the pause that `pause_for_connect` began.
     pub(super) fn resume_after_connect(&mut self, key: ConnectionKey) {
         let connection = self.connection(key);
         if let Some(pause) = connection.and_then(|connection| connection.pause.as_mut()) {
             pause.awaits_connect_start = false;
             self.try_resume(key, Instant::now());
-            // A poll may have waited for this.
+            // A poll response may have been held back for the POST.
             self.mark_dirty(key);
         }
     }
 
-    /// A client is not read on before a time.
+    /// Pauses reading until `at`.
     pub(super) fn pause_until(&mut self, key: ConnectionKey, at: Instant) {
         if let Some(pause) = self.begin_pause(key) {
             pause.not_before = pause.not_before.max(Some(at));
@@ -112,7 +113,7 @@ impl ShardState {
         connection.is_some_and(|connection| connection.pause.is_some())
     }
 
-    /// Keeps what a paused client has said.
+    /// Buffers input from a paused client.
     pub(super) fn buffer_unread(
         &mut self,
         key: ConnectionKey,
@@ -124,7 +125,7 @@ impl ShardState {
         }
     }
 
-    /// Backends have room again for these clients.
+    /// Resumes clients whose linked servers have queue space again.
     pub(crate) fn resume_clients(&mut self, clients: &[ClientNumber]) {
         for client in clients {
             if let Some(&key) = self.by_client_number.get(client) {
@@ -133,7 +134,7 @@ impl ShardState {
         }
     }
 
-    /// The backend of a client has room for it.
+    /// Ends the pause that `pause_for_queue_space` began.
     pub(super) fn resume_after_queue_space(&mut self, key: ConnectionKey) {
         let connection = self.connection(key);
         if let Some(pause) = connection.and_then(|connection| connection.pause.as_mut()) {
@@ -142,7 +143,7 @@ impl ShardState {
         }
     }
 
-    /// Looks at what a client has said, and reads on, if nothing speaks against it any more.
+    /// Handles buffered input and resumes reading, if no reason to pause remains.
     pub(super) fn try_resume(&mut self, key: ConnectionKey, now: Instant) {
         let timing = self.plane.settings.timing;
         let Some(connection) = self.connection(key) else {
@@ -182,8 +183,8 @@ impl ShardState {
         }
     }
 
-    /// A connection is about to end. What its client had said before it went is still heard, however much
-    /// that is.
+    /// Empties the buffer of a closing connection. After a transport failure or during shutdown,
+    /// all of it is still handled, regardless of limits.
     pub(super) fn drain_unread(&mut self, key: ConnectionKey, reason: Reason) {
         let should_process = matches!(
             reason,

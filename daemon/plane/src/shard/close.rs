@@ -1,7 +1,7 @@
-//! How connections and sockets end, and what they are told last.
+//! Closes connections and sockets, and sends their final packets.
 //!
-//! **Invariant:** a connection ends in [`State::close`] and a socket in [`State::end_socket`];
-//! nothing else removes them.
+//! **Invariant:** only `ShardState::close` removes a connection, and only `ShardState::end_socket`
+//! removes a socket.
 
 use std::{
     collections::VecDeque,
@@ -28,19 +28,19 @@ use crate::{
     transport::outbox::{DropPolicy, Outbox},
 };
 
-/// Polling clients that were closed get their last packets if they poll once more within this.
+/// Time for which a closed polling connection's final responses can still be fetched.
 const FINAL_POLL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// How old a connection must be for its loss to let a recovery pass beyond its address's limit: a
-/// client that connects and drops in a loop earns nothing.
+/// Minimum age for a lost connection to earn a reconnect beyond its address's limit, so that a
+/// client in a reconnect loop earns none.
 const MIN_AGE_FOR_RECONNECT_ALLOWANCE: std::time::Duration = std::time::Duration::from_secs(3);
 
 impl ShardState {
-    /// Ends a connection: its sockets, its transport, its traces.
+    /// Closes a connection: ends its sockets, shuts down its transport and removes its state.
     pub(crate) fn close(&mut self, key: ConnectionKey, reason: Reason) {
         let is_node_fault = matches!(reason, Reason::Unavailable | Reason::ShuttingDown);
         if is_node_fault && !self.may_recover(key) {
-            // It is to come again, which is not its fault.
+            // The client must reconnect through no fault of its own.
             self.refund_handshake(key);
         }
         self.drain_unread(key, reason);
@@ -76,14 +76,15 @@ impl ShardState {
         }
         self.counters
             .update_outbox_bytes(connection.outbox.bytes(), 0);
-        // All clients come back at once from a stream that merely ends.
+        // Every client library reconnects at once if the stream ends without a close frame.
         let sends_close_frame = connection.handshake.reads_close_frame || !reason.is_transient();
         let close_code = sends_close_frame.then(|| reason.close_code());
         if let Some(probe) = connection.probe.take() {
             let (websocket, outbox) = *probe;
             match is_upgrading {
                 true => {
-                    // No poll waits meanwhile, and once it has stopped polling it would come back.
+                    // No poll is pending during an upgrade, so send the final packets on the
+                    // WebSocket. Without them the client would reconnect.
                     let last = match reason == Reason::ForcedClose {
                         true => connection.outbox.clone(),
                         false => Outbox::default(),
@@ -97,7 +98,8 @@ impl ShardState {
         match connection.websocket.take() {
             Some(websocket) => {
                 let mut outbox = connection.outbox;
-                // A slow reader would not read it, and one that was replaced gets it elsewhere.
+                // A slow reader would not read the backlog, and a replaced client gets it on its
+                // new connection.
                 if matches!(reason, Reason::SlowReader | Reason::Replaced) {
                     outbox.discard_unstarted();
                 }
@@ -108,28 +110,29 @@ impl ShardState {
         }
     }
 
-    /// Whether a client is in that can recover: it comes back without being counted.
+    /// Returns whether the connection has a connected socket that can recover, which exempts its
+    /// reconnect from the limit.
     fn may_recover(&self, key: ConnectionKey) -> bool {
         let mut sockets = self.sockets_of(key);
         sockets.any(|socket| socket.connect_buffer.is_none() && socket.has_record())
     }
 
     fn end_polling(&mut self, mut connection: Connection, reason: Reason) {
-        /// The whole window of the address's limit.
+        /// The full window of the handshake limit.
         const RATE_LIMIT_WINDOW: std::time::Duration = std::time::Duration::from_secs(60);
         let payload = self.plane.settings.max_payload_bytes;
         let mut responses = VecDeque::new();
-        // Packets and the end come in answers of their own: a client handles packets later than
-        // the end of the transport, and would not know why it was closed.
+        // Send packets and the close in separate responses. Clients process a close before the
+        // packets next to it, and would miss the reason.
         while keeps_final_responses(reason) && !connection.outbox.is_empty() {
             let last = connection.take_poll(payload);
             responses.push_back(PollResponse::Packets(last, None));
         }
-        // A poll that was on its way when the client said goodbye.
+        // A poll may have been in transit when the client sent its close packet.
         let poll_crossed_close =
             connection.machine.is_closed_by_client() && connection.poll.is_none();
-        // python-socketio takes a close packet for a wish to stay away; an error makes every client
-        // come back.
+        // python-socketio does not reconnect after a close packet, but every client does after an
+        // HTTP error.
         let rejection = match reason {
             Reason::ShuttingDown => Some(Rejection::ShuttingDown),
             Reason::Unavailable => Some(Rejection::Unavailable),
@@ -162,7 +165,7 @@ impl ShardState {
         }
     }
 
-    /// What a closed polling connection still has to be told, one answer at a time.
+    /// Takes the next final response of a closed polling connection.
     pub(crate) fn take_final_response(&mut self, sid: &str) -> Option<PollResponse> {
         let pending = self.final_responses.get_mut(sid)?;
         let response = pending.responses.pop_front();
@@ -172,7 +175,7 @@ impl ShardState {
         response
     }
 
-    /// Ends a socket: out of its rooms, told to the handler, kept for recovery or not.
+    /// Removes a socket: notifies the handler, leaves its rooms, and releases its recovery record.
     pub(super) fn end_socket(&mut self, index: SocketIndex, reason: Reason) {
         let Some(socket) = self.sockets.get(index as usize) else {
             return;
@@ -235,15 +238,15 @@ impl ShardState {
         }
     }
 
-    /// Puts a client out of its namespace, or closes its connection as well.
+    /// Disconnects a socket from its namespace, and closes the connection too if `close` is set.
     pub(crate) fn disconnect(&mut self, key: SocketKey, close: bool) {
         let Some(socket) = self.socket(key) else {
             return;
         };
         let (connection, name) = (socket.connection, socket.namespace_name.clone());
         if socket.connect_buffer.is_some() {
-            // A client that has no answer to its CONNECT does not take this for one, and would wait for ever. Its next
-            // try is answered.
+            // A client that awaits its CONNECT reply ignores DISCONNECT and would wait forever.
+            // Close instead, so that it retries.
             return self.close(connection, Reason::Unavailable);
         }
         self.send(
@@ -260,7 +263,7 @@ impl ShardState {
     }
 }
 
-/// Whether a polling client that is away just now shall still learn why it was closed.
+/// Returns whether a client that is between polls should still receive its final packets.
 fn keeps_final_responses(reason: Reason) -> bool {
     matches!(
         reason,

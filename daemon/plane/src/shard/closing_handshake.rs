@@ -1,4 +1,4 @@
-//! WebSockets that are closed and still have something to say.
+//! Runs the closing handshake of WebSockets whose connections are already removed.
 
 use std::time::Duration;
 
@@ -7,13 +7,14 @@ use tokio_util::task::TaskTracker;
 
 use crate::transport::{outbox::Outbox, websocket::WebSocket};
 
-/// How long a peer may take to read its last words.
+/// Maximum time for a client to read its final frames and close.
 const CLOSE_LINGER: Duration = Duration::from_secs(15);
 
-/// How long a client may take to change over to its WebSocket.
+/// Maximum wait for a client to complete an upgrade that is in progress.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Their tasks. These run on the shard's thread, whichever has closed them.
+/// Tracks the closing tasks. They run on the shard's runtime, even if another thread closed the
+/// connection.
 #[derive(Clone)]
 pub(super) struct ClosingWebSockets {
     tasks: TaskTracker,
@@ -21,7 +22,7 @@ pub(super) struct ClosingWebSockets {
 }
 
 impl ClosingWebSockets {
-    /// Those of the shard whose runtime this is.
+    /// Creates a tracker for the current thread's shard.
     pub(super) fn on_current_runtime() -> Self {
         Self {
             tasks: TaskTracker::new(),
@@ -29,7 +30,8 @@ impl ClosingWebSockets {
         }
     }
 
-    /// Lets a WebSocket go in its own time, bounded, with a close frame if it is told why.
+    /// Flushes and closes a WebSocket in the background, within `CLOSE_LINGER`. Sends a close frame
+    /// if `close_code` is given.
     pub(super) fn close(
         &self,
         mut websocket: WebSocket,
@@ -44,8 +46,9 @@ impl ClosingWebSockets {
         self.tasks.spawn_on(finish, &self.runtime);
     }
 
-    /// The same for one that its client is changing over to: it has stopped polling, and engine.io-client would
-    /// wait for its heartbeat to fail if the stream ended before it has changed. Then it gets what is `last`.
+    /// Like `close`, but first waits for an upgrade in progress, then sends `final_packets`. The
+    /// client has stopped polling, and engine.io-client would notice an earlier close only at its
+    /// heartbeat timeout.
     pub(super) fn close_after_upgrade(
         &self,
         mut websocket: WebSocket,
@@ -64,7 +67,7 @@ impl ClosingWebSockets {
         self.tasks.spawn_on(wait, &self.runtime);
     }
 
-    /// Ready once all are said.
+    /// Waits until all closing tasks have finished.
     pub(super) async fn wait_until_closed(&self) {
         self.tasks.close();
         self.tasks.wait().await;

@@ -1,12 +1,10 @@
-//! Live emits to one room that reach a shard within one turn, joined: their frames are put behind
-//! one another once, and each member gets one reference to all of them.
+//! Coalesces consecutive live emits to one room into a single buffer that all members share.
 //!
-//! So a flood costs a member one entry in its outbox for many events, and the kernel one send. The
-//! joined bytes are the shard's own, so that two shards do not fight over one reference count.
+//! A burst then costs each member one outbox entry and one system call. The buffer belongs to this
+//! shard, so shards do not contend on a reference count.
 //!
-//! Only emits that stand next to one another in the mailbox are joined, which keeps every
-//! client's order as it was; and only within a turn, so that joins, leaves and answers see
-//! nothing of it.
+//! Only emits that are adjacent in the mailbox are coalesced, which preserves each client's order.
+//! A batch never outlasts a turn, so joins, leaves and replies are unaffected.
 
 use std::sync::Arc;
 
@@ -21,27 +19,27 @@ use crate::{
     protocol::frame::{Frame, total_ws_len},
 };
 
-/// Bytes in one joined buffer. Longer runs are delivered in parts: a slow reader is noticed
-/// between two of them, and the kernel takes no more at once anyway.
+/// Maximum size of a coalesced buffer. Slow readers are detected between batches, and the kernel
+/// accepts no more in one write anyway.
 const MAX_BATCH_BYTES: usize = 64 << 10;
 
-/// Emits that wait, within one turn, for others to the same room.
+/// Consecutive emits to one room, collected within a turn.
 #[derive(Default)]
 pub(super) struct EmitBatch {
     emits: Vec<Arc<Emit>>,
     bytes: usize,
 }
 
-/// The frames of a run, joined.
+/// The concatenated frames of a batch.
 struct CoalescedFrames {
     /// For clients without a `pid`.
     plain: Bytes,
-    /// For clients with one; the same bytes where no event ends in a string.
+    /// For clients with a `pid`. Shares `plain` unless an event ends in a string.
     with_pid: Bytes,
 }
 
 impl EmitBatch {
-    /// Adds an emit; false if it has to be delivered after what waits.
+    /// Adds an emit. Returns `false` if it cannot be coalesced with this batch.
     pub(super) fn add(&mut self, emit: &Arc<Emit>) -> bool {
         let bytes = total_ws_len(emit.body.pid_frames());
         let fits = match self.emits.first() {
@@ -62,7 +60,7 @@ impl EmitBatch {
 }
 
 impl ShardState {
-    /// Takes an emit in; it is delivered at the latest by the next [`State::end_run`].
+    /// Batches an emit if possible. It is delivered no later than the next `deliver_batch`.
     pub(super) fn batch_emit(&mut self, emit: &Arc<Emit>) {
         if self.emit_batch.add(emit) {
             return;
@@ -73,7 +71,7 @@ impl ShardState {
         }
     }
 
-    /// Delivers what waits in the run. Called before anything else is done to the shard.
+    /// Delivers the current batch. Must be called before any other operation on the shard.
     pub(super) fn deliver_batch(&mut self) {
         let mut batch = std::mem::take(&mut self.emit_batch);
         match &batch.emits[..] {
@@ -93,7 +91,7 @@ impl ShardState {
         }
         batch.emits.clear();
         batch.bytes = 0;
-        // For its capacity.
+        // Reuse the allocation.
         self.emit_batch = batch;
     }
 
@@ -115,7 +113,7 @@ impl ShardState {
         let is_held = socket.connect_buffer.is_some() || socket.snapshot_buffer.is_some();
         let connection = connection_of(&mut self.connections, key);
         let Some(connection) = connection.filter(|it| !is_held && it.websocket.is_some()) else {
-            // Answers to polls are made of single packets, and so is what is held back.
+            // Poll responses and buffers need individual packets.
             return emits.iter().for_each(|emit| self.deliver_to(index, emit));
         };
         let before = connection.outbox.bytes();
@@ -150,7 +148,7 @@ fn concat_frames(emits: &[Arc<Emit>], frames: impl Fn(&EncodedEvent) -> &[Frame]
     bytes.freeze()
 }
 
-/// Whether an emit is the same for all members of one room and must reach each.
+/// Returns whether an emit is live and goes to all members of exactly one room.
 fn can_coalesce(emit: &Emit) -> bool {
     matches!(emit.delivery, Delivery::Live) && emit.rooms.len() == 1 && emit.except.is_empty()
 }
@@ -203,7 +201,7 @@ mod tests {
         let frames = |texts: [&str; 2]| texts.map(|text| Frame::text(text).ws().to_vec()).concat();
         let plain = frames(["42[\"quote\",1]", "42[\"quote\",\"s\"]"]);
         let with_pid = frames(["42[\"quote\",1]", "42[\"quote\",\"s\",null]"]);
-        // An Engine.IO message has its type in front.
+        // The leading `4` is the Engine.IO message type.
         assert_eq!(coalesced.plain, plain);
         assert_eq!(coalesced.with_pid, with_pid);
     }

@@ -1,4 +1,4 @@
-//! What reaches a shard from elsewhere, and the bounded ways there and back.
+//! Commands to a shard, the bounded queues to and from it, and its metrics.
 
 use std::{
     net::SocketAddr,
@@ -27,135 +27,137 @@ use crate::{
     transport::websocket::DetachedWebSocket,
 };
 
-/// Commands waiting for a shard. When it is full the sender waits: an API call, a link; the
-/// acceptor tries again.
+/// Capacity of a shard's mailbox. When it is full, API calls and links wait, and the acceptor
+/// retries.
 pub const MAILBOX_CAPACITY: usize = 1024;
 
-/// Jobs waiting for the control plane. When it is full they wait on their shards.
+/// Capacity of the control plane's job queue. When it is full, jobs wait in their shard's backlog.
 pub const JOB_CAPACITY: usize = 4096;
 
-/// Names a connection in its shard: the slot and how often it was reused.
+/// Identifies a connection in its shard: slab index in the low 32 bits, generation in the high 32.
 pub(crate) type ConnectionKey = u64;
 
-/// Names a socket in its shard across reuse of its index.
+/// Identifies a socket in its shard. The generation detects reuse of the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SocketKey {
     pub(crate) index: u32,
     pub(crate) generation: u32,
 }
 
-/// How a client's stream came to the node.
+/// The listener on which a client's stream arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ingress {
-    /// By the public listener.
+    /// The public TCP listener.
     Tcp,
-    /// By QUIC, which is encrypted: of that, the shard has the end of a local pair.
+    /// QUIC, which is already encrypted. The shard gets one end of a local socket pair.
     Quic,
 }
 
-/// One thing for a shard to do.
+/// A message in a shard's mailbox.
 pub enum Command {
-    /// A connection to serve, of the client at this address.
+    /// Serves a newly accepted stream from the given client address.
     Accept(std::net::TcpStream, SocketAddr, Ingress),
-    /// A WebSocket whose connection lives here.
+    /// Attaches a WebSocket to a polling connection on this shard.
     Adopt {
-        /// The connection's id.
+        /// Engine.IO session id.
         sid: Arc<str>,
-        /// The stream, on no shard yet.
+        /// The WebSocket, not yet registered with a runtime.
         websocket: Box<DetachedWebSocket>,
     },
-    /// A poll for a connection that lives here.
+    /// A long poll for a connection on this shard.
     Poll {
-        /// The connection's id.
+        /// Engine.IO session id.
         sid: Arc<str>,
-        /// Gets the answer, once there is something to say.
+        /// Receives the response once there are packets to send.
         reply: oneshot::Sender<PollResponse>,
     },
-    /// The client of a waiting poll went away.
+    /// The client aborted its pending poll.
     PollAborted {
-        /// The connection's id.
+        /// Engine.IO session id.
         sid: Arc<str>,
     },
-    /// Packets for a connection that lives here.
+    /// A POST for a connection on this shard.
     Post {
-        /// The connection's id.
+        /// Engine.IO session id.
         sid: Arc<str>,
-        /// The packets.
+        /// The encoded packets.
         body: Bytes,
-        /// Gets the answer.
+        /// Receives the response.
         reply: oneshot::Sender<PostResponse>,
     },
-    /// An emit with members here.
+    /// An emit with recipients on this shard.
     Emit(Arc<Emit>),
-    /// Work that a handler left to the control plane is done.
+    /// Effects from a handler's asynchronous work.
     Effects {
-        /// Whose it was.
+        /// The socket to apply them to.
         socket: SocketKey,
-        /// What it asks for.
+        /// The effects, in order.
         effects: Vec<Effect>,
-        /// The work's number, if something is held back for it.
+        /// Id of the snapshot that they complete, if any.
         snapshot_id: Option<u64>,
     },
-    /// What a backend asks for its clients here.
+    /// A linked server's commands for clients on this shard.
     ClientCommands {
-        /// Its number.
+        /// The server's number.
         server: u64,
-        /// What, in order.
+        /// The commands, in order.
         commands: Vec<(ClientNumber, ClientCommand)>,
     },
-    /// A question, an act of an operator, or what follows from work of the control plane.
+    /// Runs a closure on the shard's state: a query, an operator action, or the completion of a
+    /// job.
     Run(Box<dyn FnOnce(&mut ShardState) + Send>),
-    /// Tell the clients to move, spread over the given time, then say when all are gone.
+    /// Closes all connections gradually, so that clients move to other nodes.
     Drain {
-        /// Over which time.
+        /// Period over which the closes are spread.
         spread: std::time::Duration,
-        /// Told at the end.
+        /// Signalled when all connections are closed.
         done: oneshot::Sender<()>,
     },
 }
 
 impl Command {
-    /// Has this done with what the shard owns.
+    /// Creates a command that runs `act` on the shard's state.
     pub(crate) fn run(act: impl FnOnce(&mut ShardState) + Send + 'static) -> Self {
         Self::Run(Box::new(act))
     }
 }
 
-/// One shard as the rest of the node sees it.
+/// Handle to a shard for the rest of the node.
 #[derive(Clone)]
 pub struct ShardHandle {
-    /// Where it takes commands.
+    /// The shard's command queue.
     pub mailbox: mpsc::Sender<Command>,
-    /// Notified when the shard has something to look at that is no command.
+    /// Wakes the shard's loop for work other than commands.
     pub wake: Arc<Notify>,
-    /// Its figures.
+    /// The shard's metrics.
     pub metrics: Arc<ShardMetrics>,
-    /// Its state, while it sleeps.
+    /// The shard's state while its thread is parked.
     pub parked_state: Arc<ParkedState>,
 }
 
 impl ShardHandle {
-    /// Streams that it has or is about to get.
+    /// Returns the number of connections and streams, including those still in the mailbox.
     pub fn open_streams(&self) -> usize {
         self.metrics.streams.load(Relaxed) + self.metrics.connections.load(Relaxed)
     }
 }
 
-/// A shard's own figures. Written by whoever has its state, but for `streams`.
+/// A shard's metrics and the flags that other threads share with it. Except for `streams`, the
+/// metrics are written by the thread that holds the shard's state.
 #[derive(Debug, Default)]
 pub struct ShardMetrics {
-    /// Files that are open for clients beside those of connections: accepted TCP connections, and
-    /// what carries clients between nodes.
+    /// Open client file descriptors other than Engine.IO connections: accepted TCP streams and
+    /// tunnel ends.
     pub streams: AtomicUsize,
     /// Engine.IO connections.
     pub connections: AtomicUsize,
-    /// Links to backends that its thread serves.
+    /// Links to linked servers that this thread serves.
     pub links: AtomicUsize,
-    /// Sockets: connections times namespaces.
+    /// Sockets, one per connection and namespace.
     pub sockets: AtomicUsize,
-    /// Bytes that wait in outboxes.
+    /// Bytes queued in outboxes.
     pub outbox_bytes: AtomicUsize,
-    /// Bytes that wait in outboxes, those of one connection counting up to `EACH`.
+    /// Like `outbox_bytes`, but counting at most `MAX_LAG_PER_CONNECTION` per connection.
     pub(crate) lag_bytes: AtomicUsize,
     /// Event frames queued to clients.
     pub deliveries: AtomicU64,
@@ -171,49 +173,49 @@ pub struct ShardMetrics {
     pub slow_readers: AtomicU64,
     /// Handlers that panicked.
     pub panics: AtomicU64,
-    /// From when the node began to send an event until it was written to those of its clients here
-    /// that could be written to. What waits for its interval is not in it.
+    /// Time from the start of an event's delivery until it is written to this shard's writable
+    /// clients. Excludes conflated values that wait for their interval.
     pub write_latency: Histogram,
-    /// Connections that poll.
+    /// Connections that use long polling.
     pub polling: AtomicUsize,
-    /// Engine.IO packets from clients.
+    /// Engine.IO packets received from clients.
     pub packets_in: AtomicU64,
     /// Frames queued to clients.
     pub packets_out: AtomicU64,
-    /// Bytes of messages from clients.
+    /// Message bytes received from clients.
     pub bytes_in: AtomicU64,
-    /// Events that whoever looks by the admin UI was not shown.
+    /// Events that were not reported to the Admin UI because of its rate limit.
     pub admin_events_dropped: AtomicU64,
-    /// Messages of backends that put sockets into rooms, and that it has yet to deal with.
+    /// Unprocessed command batches from linked servers that may join sockets to rooms.
     pending_joins: AtomicUsize,
-    /// Whether the shard is to take its commands without a rest.
+    /// Whether the shard must skip its cooldown and run commands at once.
     urgent: AtomicBool,
-    /// Connections that ended, by [`Reason::ALL`].
+    /// Closed connections, indexed like [`Reason::ALL`].
     closes: [AtomicU64; Reason::ALL.len()],
-    /// What became of clients that asked for a namespace, by [`Connected::ALL`].
+    /// CONNECT outcomes, indexed like `ConnectOutcome::ALL`.
     connects: [AtomicU64; ConnectOutcome::ALL.len()],
 }
 
 tidings_base::named! {
-    /// What became of a client that asked for a namespace.
+    /// The outcome of a CONNECT.
     pub enum ConnectOutcome {
-        /// It is in.
+        /// The client was admitted.
         Accepted = "accepted",
-        /// It was refused for good.
+        /// The client was rejected permanently.
         Refused = "refused",
-        /// It is to try again: a limit, or something that did not answer.
+        /// The client must retry, because of a limit or an unavailable dependency.
         Deferred = "put_off",
     }
 
-    /// Its name in metrics.
+    /// Returns the metric label.
     name
 }
 
-/// A shard's figures as it counts them: plain numbers, as a delivery must not pay for an atomic.
+/// Non-atomic copies of a shard's metrics, so that a delivery needs no atomic operation.
 #[derive(Debug, Default)]
 pub(super) struct LocalCounters {
     pub(super) outbox_bytes: usize,
-    /// The same, each connection counting up to `Load::EACH`.
+    /// Like `outbox_bytes`, but counting at most `MAX_LAG_PER_CONNECTION` per connection.
     pub(super) lag_bytes: usize,
     pub(super) deliveries: u64,
     pub(super) written_bytes: u64,
@@ -230,7 +232,7 @@ pub(super) struct LocalCounters {
 }
 
 impl LocalCounters {
-    /// An outbox that held `before` bytes holds `after`.
+    /// Accounts for an outbox whose size changed from `before` to `after` bytes.
     pub(super) fn update_outbox_bytes(&mut self, before: usize, after: usize) {
         self.outbox_bytes = (self.outbox_bytes + after).saturating_sub(before);
         let lag_bytes = |bytes: usize| bytes.min(ShardMetrics::MAX_LAG_PER_CONNECTION);
@@ -239,52 +241,50 @@ impl LocalCounters {
 }
 
 impl ShardMetrics {
-    /// A connection ended.
     pub(super) fn record_close(&self, reason: Reason) {
         self.closes[reason as usize].fetch_add(1, Relaxed);
     }
 
-    /// Connections that ended so.
+    /// Returns the number of connections closed for `reason`.
     pub fn closes(&self, reason: Reason) -> u64 {
         self.closes[reason as usize].load(Relaxed)
     }
 
-    /// A client asked for a namespace.
     pub(super) fn record_connect(&self, outcome: ConnectOutcome) {
         self.connects[outcome as usize].fetch_add(1, Relaxed);
     }
 
-    /// Clients of which this became.
+    /// Returns the number of CONNECTs with this outcome.
     pub fn connects(&self, outcome: ConnectOutcome) -> u64 {
         self.connects[outcome as usize].load(Relaxed)
     }
 
-    /// A backend puts sockets into rooms: its message is about to be in the mailbox.
+    /// Counts a batch of joins that is about to enter the mailbox.
     pub(crate) fn begin_join(&self) {
         self.pending_joins.fetch_add(1, AcqRel);
     }
 
-    /// Clients wait for what a backend has put into the mailbox: the shard shall not rest.
+    /// Makes the shard skip its cooldown, because clients are waiting for a command in the mailbox.
     pub(crate) fn mark_urgent(&self) {
         self.urgent.store(true, Relaxed);
     }
 
-    /// They are in the rooms.
+    /// Counts a batch of joins as applied.
     pub(super) fn end_join(&self) {
         self.pending_joins.fetch_sub(1, AcqRel);
     }
 
-    /// Whether the registry may lack rooms of this shard that backends have asked for.
+    /// Returns whether the room registry may lack joins that are still in this shard's mailbox.
     pub(crate) fn has_pending_joins(&self) -> bool {
         self.pending_joins.load(Acquire) > 0
     }
 
-    /// Whether somebody has waited since it was asked last.
+    /// Returns and clears the `urgent` flag.
     pub(super) fn take_urgent(&self) -> bool {
         self.urgent.load(Relaxed) && self.urgent.swap(false, Relaxed)
     }
 
-    /// Lets the rest of the node see the figures.
+    /// Publishes the shard's local counters to the rest of the node.
     pub(super) fn publish(&self, counters: &LocalCounters) {
         self.outbox_bytes.store(counters.outbox_bytes, Relaxed);
         self.lag_bytes.store(counters.lag_bytes, Relaxed);
@@ -303,30 +303,30 @@ impl ShardMetrics {
             .store(counters.admin_events_dropped, Relaxed);
     }
 
-    /// Bytes that a connection may have waiting before it counts as fully behind.
+    /// Queued bytes at which a connection counts as fully lagging.
     const MAX_LAG_PER_CONNECTION: usize = 64 << 10;
 
-    /// Whether most clients of the shard are behind. What waits for a connection counts only up to
-    /// a bound, so that a few slow readers do not hold up emits to the others.
+    /// Returns whether most of the shard's clients are lagging. Each connection's lag is capped, so
+    /// that a few slow readers cause no backpressure for the rest.
     pub(crate) fn is_lagging(&self) -> bool {
-        /// Bytes that may wait in any case: a hundred connections fully behind.
+        /// Lag that is always tolerated: the equivalent of 100 fully lagging connections.
         const MIN_LAG_THRESHOLD: usize = 100 * ShardMetrics::MAX_LAG_PER_CONNECTION;
         let bound = self.connections.load(Relaxed) * Self::MAX_LAG_PER_CONNECTION / 2;
         self.lag_bytes.load(Relaxed) > bound.max(MIN_LAG_THRESHOLD)
     }
 }
 
-/// One of [`Load::streams`], for as long as it lives.
+/// Counts one stream in `ShardMetrics::streams` until dropped.
 pub struct OpenStreamGuard(Arc<ShardMetrics>);
 
 impl OpenStreamGuard {
-    /// Counts one more.
+    /// Increments the count.
     pub fn new(metrics: Arc<ShardMetrics>) -> Self {
         metrics.streams.fetch_add(1, Relaxed);
         Self(metrics)
     }
 
-    /// One that the acceptor has counted.
+    /// Takes over a count that the acceptor has already incremented.
     pub fn already_counted(metrics: Arc<ShardMetrics>) -> Self {
         Self(metrics)
     }
@@ -338,12 +338,12 @@ impl Drop for OpenStreamGuard {
     }
 }
 
-/// Work that a shard leaves to the control plane.
+/// Work that a shard runs on the control plane.
 pub type Job = BoxFuture<()>;
 
-/// Work that the control plane has no room for yet.
+/// A job that waits for space in the control plane's queue.
 pub(super) struct QueuedJob {
     pub(super) work: Job,
-    /// The connection without which it is for nothing.
+    /// If set, the job is dropped when this connection closes first.
     pub(super) connection: Option<ConnectionKey>,
 }

@@ -1,13 +1,11 @@
-//! PURE: at most one value per interval for each conflated room, always the newest.
+//! PURE: conflation, which delivers at most one value per room and interval, always the newest.
 //!
-//! The first value passes at once and opens an interval; what arrives within it waits, each newer
-//! value taking the place of the one before, and the last is due when the interval ends. Values
-//! carry the node's stamp, so that one that was overtaken on its way is dropped, never delivered
-//! after a newer one.
+//! The first value is delivered at once and starts an interval. During it, each new value replaces
+//! the pending one, which is delivered when the interval ends. Values carry a stamp, so one that
+//! was overtaken is dropped rather than delivered after a newer one.
 //!
-//! The first interval of a row is a little longer than the others, so that the ends of many rooms'
-//! intervals fall together: values that are due together are written together, and the kernel does
-//! one thing for many clients at a time rather than many things one at a time.
+//! The first interval of a series is rounded up to a grid, so that many rooms become due together
+//! and their values share writes and system calls.
 
 use std::{
     collections::HashMap,
@@ -19,13 +17,12 @@ use slab::Slab;
 
 use crate::event::NamespaceId;
 
-/// Ends of intervals fall on so many points of each, but not closer than `FINEST` or farther apart
-/// than `COARSEST`.
+/// Number of grid points per interval. The step is clamped to `MIN_GRID_STEP` and `MAX_GRID_STEP`.
 const GRID_POINTS_PER_INTERVAL: u32 = 8;
 const MIN_GRID_STEP: Duration = Duration::from_millis(1);
 const MAX_GRID_STEP: Duration = Duration::from_millis(50);
 
-/// The part of an interval by which a delivery may be late and the next one still on time.
+/// A delivery that is late by less than the interval divided by this keeps the room's schedule.
 const LATENESS_TOLERANCE_DIVISOR: u32 = 16;
 
 #[derive(Debug)]
@@ -34,44 +31,44 @@ struct RoomState<T> {
     room: Arc<str>,
     /// The stamp of the newest value seen.
     stamp: u64,
-    /// The value that members have.
+    /// The value last delivered to members.
     delivered: Option<T>,
     interval: Duration,
-    /// When the interval ends that the last delivery opened.
+    /// End of the interval that the last delivery started.
     interval_ends_at: Option<Instant>,
-    /// The value that waits for that.
+    /// The value to deliver when the interval ends.
     pending: Option<T>,
 }
 
-/// What to do with a value that arrived.
+/// The action to take for a new value.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ConflateOutcome {
-    /// Deliver it now.
+    /// Deliver the value now.
     DeliverNow,
-    /// It waits; arm the room's timer.
+    /// The value is pending; arm the room's timer.
     Deferred {
-        /// The room's number for its timer.
+        /// The room's timer key.
         room: u64,
-        /// When its interval ends.
+        /// End of the current interval.
         at: Instant,
     },
-    /// It waits in the place of an older one; the timer is armed already.
+    /// The value replaced an older pending one, whose timer is already armed.
     Replaced,
-    /// A newer one was seen already.
+    /// A newer value was already seen.
     Stale,
 }
 
-/// The conflated rooms of one shard that have members.
+/// Conflation state of one shard's non-empty rooms.
 #[derive(Debug)]
 pub(crate) struct Conflator<T> {
-    /// Where the points are counted from.
+    /// Origin of the grid.
     origin: Instant,
     states: Slab<RoomState<T>>,
     by_name: HashMap<NamespaceId, HashMap<Arc<str>, usize>>,
 }
 
 impl<T> Conflator<T> {
-    /// No rooms yet; ends of intervals are counted from `origin`.
+    /// Creates an empty conflator whose grid starts at `origin`.
     pub(crate) fn new(origin: Instant) -> Self {
         Self {
             origin,
@@ -82,7 +79,7 @@ impl<T> Conflator<T> {
 }
 
 impl<T: Clone> Conflator<T> {
-    /// Takes in a value.
+    /// Offers a room's new value, and returns what to do with it.
     pub(crate) fn offer(
         &mut self,
         namespace: NamespaceId,
@@ -119,7 +116,7 @@ impl<T: Clone> Conflator<T> {
         }
     }
 
-    /// The interval of a room ended: the value to deliver.
+    /// Takes the pending value of a room whose interval has ended, and starts the next interval.
     pub(crate) fn take_due(
         &mut self,
         room: u64,
@@ -127,7 +124,8 @@ impl<T: Clone> Conflator<T> {
     ) -> Option<(NamespaceId, Arc<str>, T)> {
         let state = self.states.get_mut(room as usize)?;
         let value = state.pending.take()?;
-        // From when it ended, as the shard looks a little late; not if that made the next one short.
+        // Count from the scheduled end, because timers fire slightly late, unless that would
+        // shorten the next interval too much.
         let ends = match state.interval_ends_at {
             Some(ended) if now < ended + state.interval / LATENESS_TOLERANCE_DIVISOR => {
                 ended + state.interval
@@ -139,13 +137,13 @@ impl<T: Clone> Conflator<T> {
         Some((state.namespace, state.room.clone(), value))
     }
 
-    /// The value that the room's members have.
+    /// Returns the value last delivered to a room's members.
     pub(crate) fn delivered(&self, namespace: NamespaceId, room: &str) -> Option<&T> {
         let number = *self.by_name.get(&namespace)?.get(room)?;
         self.states[number].delivered.as_ref()
     }
 
-    /// Forgets a room without members; returns its number and armed timer.
+    /// Removes an empty room. Returns the key and deadline of its timer, if armed.
     pub(crate) fn remove_room(
         &mut self,
         namespace: NamespaceId,
@@ -182,7 +180,7 @@ impl<T: Clone> Conflator<T> {
     }
 }
 
-/// The first point that is not before `time`; points are counted from `origin`.
+/// Rounds `time` up to the next point of the grid that starts at `origin`.
 fn align_to_grid(origin: Instant, time: Instant, interval: Duration) -> Instant {
     let apart = (interval / GRID_POINTS_PER_INTERVAL)
         .clamp(MIN_GRID_STEP, MAX_GRID_STEP)
@@ -250,10 +248,10 @@ mod tests {
             assert_eq!(arrive(&mut rooms, room, 1, ms), None);
             ends.extend(arrive(&mut rooms, room, 2, ms + 1));
         }
-        // Points are an eighth of the interval apart: 31.25 ms.
+        // Grid points are an eighth of the interval apart: 31.25 ms.
         let points = [8, 9, 9, 10].map(|grid_point| Duration::from_micros(31_250) * grid_point);
         assert_eq!(ends, points);
-        // From there on each interval has its own length, though the shard looks a little late.
+        // Later intervals have their exact length, even if the timer fires slightly late.
         rooms.take_due(1, at(284));
         let ends = arrive(&mut rooms, "b", 3, 290);
         assert_eq!(ends, Some(points[1] + INTERVAL));

@@ -1,6 +1,7 @@
-//! A client's way in, from its CONNECT to the answer. [`come_in`] reads from top to bottom.
+//! Handles a CONNECT, from the packet to the reply. `run_connect` lists the steps in order.
 //!
-//! Rooms are joined before the record is written or the history read; what arrives meanwhile is held back.
+//! Rooms are joined before the record is written or the history is read. Events that arrive
+//! meanwhile are buffered.
 
 use std::{
     collections::HashMap,
@@ -34,13 +35,14 @@ use crate::{
     transport::outbox::DropPolicy,
 };
 
-/// Namespaces that one connection may join.
+/// Maximum number of namespaces that one connection may join.
 const MAX_NAMESPACES: usize = 64;
 
-/// What is decided over a client that asks for a namespace, and how its socket starts.
+/// The decision on a CONNECT: the client's identity and recovery state, or an error.
 type AdmissionResult = Result<(Admission, SocketStart), ConnectError>;
 
-/// Lets a client in. `None` if it had another answer, or is gone.
+/// Handles a CONNECT: authenticates, joins rooms, recovers missed events, and replies. Returns
+/// `None` if the client was rejected or disconnected meanwhile.
 async fn run_connect(
     state: StateCell,
     connection: ConnectionKey,
@@ -68,7 +70,7 @@ async fn run_connect(
                 wait_for_peer_acks(&state, socket).await?;
                 match state.read_missed(socket, returning).await? {
                     Ok(missed) => Some(missed),
-                    // Nothing proves what it has missed: it comes in as a new one.
+                    // Recovery is impossible, so start over as a new client.
                     Err(fresh_start) => {
                         outcome = Ok(fresh_start);
                         continue;
@@ -79,7 +81,7 @@ async fn run_connect(
         let decision = state.borrow_mut().request_approval(socket);
         if let Some(decision) = decision {
             decision.await.ok()?;
-            // It may have been put into rooms meanwhile.
+            // The application may have joined the socket to more rooms.
             wait_for_record_commit(&state, socket).await?;
         }
         state
@@ -89,7 +91,7 @@ async fn run_connect(
     }
 }
 
-/// Whether and as whom a client may come in: what the shard can say at once, or else the control plane.
+/// Authenticates a CONNECT, on the shard if possible and otherwise on the control plane.
 async fn decide_admission(
     state: &StateCell,
     connection: ConnectionKey,
@@ -113,20 +115,21 @@ async fn decide_admission(
     state.run_on_control_plane(connection, work).await
 }
 
-/// Waits until the rooms of a socket are fed and its record is kept, as far as it has such, and until the peers
-/// know of its rooms.
+/// Waits until a socket's feeds have started, its record is committed, and peers have acknowledged
+/// its rooms.
 async fn wait_for_record_commit(state: &StateCell, socket: SocketKey) -> Option<()> {
     loop {
         let write_done = state.borrow_mut().write_waiter(socket)?;
         match write_done {
-            // Told by the drop.
+            // The sender signals by being dropped.
             Some(write_done) => drop(write_done.await),
             None => return wait_for_peer_acks(state, socket).await,
         }
     }
 }
 
-/// Waits until the peers know of a socket's rooms: an emit may be accepted anywhere.
+/// Waits until peers have acknowledged a socket's rooms, because an emit may be accepted on any
+/// node.
 async fn wait_for_peer_acks(state: &StateCell, socket: SocketKey) -> Option<()> {
     let (tx, rx) = oneshot::channel();
     state
@@ -136,14 +139,16 @@ async fn wait_for_peer_acks(state: &StateCell, socket: SocketKey) -> Option<()> 
 }
 
 impl StateCell {
-    /// Has the control plane do something for a client that waits. It is to try again if that cannot be done.
+    /// Runs `work` on the control plane for a waiting client. If that fails, closes the connection
+    /// so that the client retries.
     pub(super) fn run_on_control_plane<T: Send + 'static>(
         &self,
         connection: ConnectionKey,
         work: impl Future<Output = T> + Send + 'static,
     ) -> impl Future<Output = Option<T>> {
         let (result, result_rx) = oneshot::channel();
-        // Not a part of what waits: that is to be small, as thousands may come at once.
+        // Boxed outside the returned future, which must stay small because thousands of clients may
+        // connect at once.
         let work = Box::pin(async move { drop(result.send(work.await)) });
         let is_queued = self.borrow_mut().submit_job(work, Some(connection));
         let state = self.clone();
@@ -161,7 +166,7 @@ impl StateCell {
 }
 
 impl ShardState {
-    /// The client asks for a namespace.
+    /// Validates a CONNECT packet and spawns `run_connect` for it.
     pub(super) fn handle_connect(
         &mut self,
         key: ConnectionKey,
@@ -189,7 +194,8 @@ impl ShardState {
             return;
         };
         if plane.handler.is_linked(&namespace) && connection.handshake.headers.is_none() {
-            // It was opened before there was any backend, which is to see what it showed.
+            // The connection predates the first linked server, so the headers that the server needs
+            // were not retained.
             return self.close(key, Reason::Unavailable);
         }
         let joining = connection.joining.iter().any(|other| **other == *namespace);
@@ -221,7 +227,8 @@ impl ShardState {
         }
     }
 
-    /// Hears what was decided over a client that asks for a namespace. `None` if it had its answer with that.
+    /// Applies the decision on a CONNECT. Returns `None` if the client was rejected, deferred or is
+    /// gone.
     fn apply_admission(
         &mut self,
         key: ConnectionKey,
@@ -235,7 +242,7 @@ impl ShardState {
             Some(connection)
         });
         let Some(connection) = connecting else {
-            // It has gone, or does not want to come in any more.
+            // The client disconnected or left the namespace meanwhile.
             if let Ok((admission, start)) = &outcome {
                 self.abandon_takeover((admission, start));
             }
@@ -259,7 +266,7 @@ impl ShardState {
             }
         };
         let defer_reason = if self.has_session_ended(&admission) {
-            // Its session ended while it was being let in; the next try says so.
+            // The session ended during admission; the retry will be rejected.
             Some(Reason::Unavailable)
         } else {
             let is_returning = matches!(start, SocketStart::Returning(_));
@@ -284,7 +291,8 @@ impl ShardState {
             .is_some_and(|(_, user)| user.is_none() || user.as_deref() != admission.user.as_deref())
     }
 
-    /// Makes a client's socket, in its rooms; also returns what it comes back with, if it does.
+    /// Creates a socket and joins its rooms. Also returns the recovery details of a returning
+    /// client.
     fn create_socket(
         &mut self,
         connection: ConnectionKey,
@@ -369,8 +377,8 @@ impl ShardState {
         let SocketStart::Returning(returning) = start else {
             return Some((key, None));
         };
-        // From here on: a record that was written before what was missed is read would let the rooms begin
-        // anew.
+        // Block writes from now on: a record written before the missed events are read would reset
+        // the rooms' start positions.
         self.recovery_state(key)?.begin_reading();
         Some((key, Some(returning)))
     }

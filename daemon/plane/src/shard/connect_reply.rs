@@ -1,5 +1,5 @@
-//! The answer to CONNECT, and what follows it: what a client missed that came back, then what was held back for
-//! it on its way in.
+//! Sends the CONNECT reply, then a recovered client's missed events, then the output buffered
+//! during admission.
 
 use std::{
     sync::Arc,
@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl ShardState {
-    /// A client is in.
+    /// Completes a CONNECT for an admitted socket, replaying `missed` events if it recovered.
     pub(super) fn complete_connect(&mut self, key: SocketKey, missed: Option<Box<Replay>>) {
         match missed {
             Some(missed) => self.complete_recovery(key, *missed),
@@ -50,7 +50,8 @@ impl ShardState {
         self.send(connection, &[reply], DropPolicy::Never);
     }
 
-    /// Answers CONNECT with the same ids, then what was missed, then what was held.
+    /// Replies to a recovered client with its previous ids, then sends the missed and the buffered
+    /// events.
     fn complete_recovery(&mut self, key: SocketKey, replay: Replay) {
         let Replay {
             cursor_before,
@@ -102,7 +103,7 @@ impl ShardState {
         self.activate_socket(key);
     }
 
-    /// A socket has these emits to many rooms: it is to get no other copy.
+    /// Marks copied emits as received, so that the socket gets no further copy of them.
     fn mark_copies_received(
         &mut self,
         index: SocketIndex,
@@ -120,12 +121,12 @@ impl ShardState {
         }
     }
 
-    /// A valid recovery does not count against its address, nor what failed by the node's fault.
+    /// Refunds a connection's handshake after a successful recovery or a failure of this node.
     pub(super) fn refund_handshake(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
         };
-        // Later it counts no more, and another one would be taken back.
+        // After one window the hit has expired, and a refund would remove another client's.
         let counts = connection.opened_at.elapsed() < Duration::from_millis(WINDOW_MS);
         if std::mem::replace(&mut connection.rate_limit_class, RateLimitClass::Exempt)
             == RateLimitClass::Counted
@@ -138,7 +139,7 @@ impl ShardState {
         }
     }
 
-    /// Lets out what was held back, and tells the handler.
+    /// Marks a socket as connected, delivers its buffered output, and notifies the handler.
     fn activate_socket(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -151,7 +152,7 @@ impl ShardState {
         self.metrics.record_connect(ConnectOutcome::Accepted);
         for item in items {
             match item {
-                // A conflated room's value follows by catching up.
+                // `send_latest_value` below supplies each conflated room's value.
                 BufferedItem::Emit(emit) if matches!(emit.delivery, Delivery::Conflated { .. }) => {
                 }
                 BufferedItem::Emit(emit) => self.deliver_to(key.index, &emit),

@@ -1,4 +1,4 @@
-//! An Engine.IO connection as its shard holds it, and how much may wait for its client.
+//! A shard's state for one Engine.IO connection, and the limits on its outbox.
 
 use std::{sync::Arc, time::Instant};
 
@@ -24,65 +24,66 @@ use crate::{
     },
 };
 
-/// On what terms a connection was opened, given its address's limit.
+/// How a connection relates to its address's handshake limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RateLimitClass {
-    /// It counts against its address.
+    /// The handshake counts against the limit.
     Counted,
-    /// It does not count: it has been a valid recovery, or there is no limit.
+    /// The handshake does not count, because it was refunded or there is no limit.
     Exempt,
-    /// The limit was reached; it may stay only as a valid recovery.
+    /// The limit was reached; the connection may stay only if it recovers successfully.
     RecoveryOnly,
 }
 
 /// An Engine.IO connection.
 pub(crate) struct Connection {
-    /// Tells it from earlier users of its slot.
+    /// Distinguishes this connection from earlier ones at the same slab index.
     pub(super) generation: u32,
     pub(super) sid: Arc<str>,
     pub(super) machine: ConnectionMachine,
     pub(super) outbox: Outbox,
-    /// The WebSocket that carries it.
+    /// The WebSocket transport; `None` while polling.
     pub(super) websocket: Option<Box<WebSocket>>,
-    /// The WebSocket that wants to carry it.
+    /// A WebSocket that is probing for an upgrade, with its own outbox.
     pub(super) probe: Option<Box<(WebSocket, Outbox)>>,
-    /// The poll that waits for packets.
+    /// The pending long poll.
     pub(super) poll: Option<oneshot::Sender<PollResponse>>,
-    /// The last answer to a POST, which the next to a poll must not overtake.
+    /// The last POST response, which the next poll response must not overtake.
     pub(super) unwritten_post: Option<PostWrittenRx>,
-    /// Its sockets, one per namespace.
+    /// The connection's sockets, one per namespace.
     pub(super) sockets: Vec<(NamespaceId, SocketIndex)>,
-    /// Namespaces asked for and not yet decided.
+    /// Namespaces whose CONNECT is still being decided.
     pub(super) joining: Vec<Arc<str>>,
-    /// Its backend, if any of its namespaces needs one.
+    /// The assigned linked server, once the client has requested a linked namespace.
     pub(super) server_binding: Option<Box<ServerBinding>>,
-    /// Present while its client is not read.
+    /// Present while reading is paused.
     pub(super) pause: Option<Box<ReadPause>>,
-    /// For which time its timer is armed.
+    /// The deadline for which the connection's timer is armed.
     pub(super) timer_at: Option<Instant>,
-    /// Whether it waits in the list of connections to flush.
+    /// Whether the connection is in the shard's list to flush.
     pub(super) dirty: bool,
     pub(super) handshake: Arc<Handshake>,
-    /// On what terms its address may have it.
+    /// Whether the handshake counts against the address's limit.
     pub(super) rate_limit_class: RateLimitClass,
     pub(super) opened_at: Instant,
-    /// Bytes written outside of a flush, which counts them.
+    /// Bytes written outside a flush; the next flush adds them to the metrics.
     pub(super) bytes_written_early: usize,
-    /// Since when more waits than may wait for long, and its reader has taken nothing.
+    /// Time since which the outbox has been over the soft limit without the client reading
+    /// anything.
     pub(super) over_limit_since: Option<Instant>,
 }
 
-/// How much may wait for a client, in bytes.
+/// Limits on the bytes queued for one client.
 #[derive(Clone, Copy)]
 pub(super) struct OutboxLimits {
-    /// For as long as it likes; 0 for no limit.
+    /// The limit for any length of time; 0 for none.
     pub(super) soft: usize,
-    /// While it reads.
+    /// The limit while the client keeps reading.
     pub(super) hard: usize,
 }
 
 impl Connection {
-    /// What backends are told of it.
+    /// Returns the connection's details for a linked server.
     pub(super) fn info(&self) -> ConnectionInfo {
         ConnectionInfo {
             handshake: self.handshake.clone(),
@@ -90,10 +91,11 @@ impl Connection {
         }
     }
 
-    /// Queues by `push`, which is given a limit, unless a close frame was queued, which nothing may
-    /// follow. One turn may bring more than fits, to a peer that would take it all: then what waits is
-    /// written first. What does not fit all the same is no fault of a client that reads: for a while
-    /// more may wait. An error says why the connection has to be closed.
+    /// Queues output by calling `push` with a byte limit. Does nothing after a close frame.
+    ///
+    /// One turn may produce more than the soft limit for a healthy client, so on overflow the
+    /// outbox is written first. If the output still does not fit, the hard limit applies for a
+    /// while. An error is the reason to close the connection.
     pub(super) fn queue(
         &mut self,
         limits: OutboxLimits,
@@ -129,7 +131,8 @@ impl Connection {
         }
     }
 
-    /// The body of the answer to a poll, with at most `payload` bytes beyond the first packet.
+    /// Takes the body of a poll response, with at most `payload` bytes unless it is a single
+    /// packet.
     pub(super) fn take_poll(&mut self, payload: usize) -> Bytes {
         let max_packets = match self.handshake.accepts_unlimited_packets {
             true => usize::MAX,
@@ -138,15 +141,15 @@ impl Connection {
         engine::encode_payload(&self.outbox.take_poll(payload, max_packets))
     }
 
-    /// Whether too much has waited for too long, and nothing of it was taken.
+    /// Returns whether the outbox has been over the soft limit for too long without progress.
     pub(super) fn is_slow(&self, now: Instant) -> bool {
-        /// Longer than a client takes from one poll to the next.
+        /// Longer than the gap between a healthy client's polls.
         const SLOW_READER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
         self.over_limit_since
             .is_some_and(|since| now.saturating_duration_since(since) >= SLOW_READER_TIMEOUT)
     }
 
-    /// Some of what waited was taken, if it is less than before.
+    /// Restarts or clears the slow-reader timer if the outbox has shrunk below `before` bytes.
     pub(super) fn record_read_progress(&mut self, before: usize, limit: usize) {
         let left = self.outbox.bytes();
         if self.over_limit_since.is_some() && left < before {
@@ -154,7 +157,7 @@ impl Connection {
         }
     }
 
-    /// Whether what is pushed now leaves at the next flush.
+    /// Returns whether output queued now would be written by the next flush.
     pub(super) fn is_writable(&self) -> bool {
         match &self.websocket {
             Some(websocket) => !websocket.is_blocked(),

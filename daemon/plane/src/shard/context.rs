@@ -1,5 +1,5 @@
-//! What the shards of a node share with each other, and with the switchboard: settings, the handler,
-//! limits, recovery, the peers, the way to the control plane. Made once at start, held by `Arc`.
+//! `DataPlane`: the state that shards and the hub share. Created once at startup and held in an
+//! `Arc`.
 
 use std::{
     sync::{
@@ -21,69 +21,69 @@ use crate::{
     room_index::RoomIndex,
 };
 
-/// What shards need of the configuration.
+/// The part of the configuration that shards use.
 #[derive(Clone, Debug)]
 pub struct ShardSettings {
-    /// The node's name.
+    /// Node name.
     pub name: String,
-    /// The timers of its connections.
+    /// Intervals and timeouts of connections.
     pub timing: Timing,
-    /// Transports that clients who poll may change over to.
+    /// Transports that polling clients may upgrade to.
     pub upgrades: Vec<&'static str>,
-    /// Bytes in one packet from a client.
+    /// Maximum size of a packet from a client.
     pub max_payload_bytes: usize,
-    /// Bytes that may wait for one client.
+    /// Soft limit on the bytes queued for one client.
     pub max_outbox_bytes: usize,
 }
 
-/// How far a node's life has come.
+/// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Phase {
-    /// It is being built.
+    /// The node is starting up.
     Starting,
-    /// It serves.
+    /// The node is serving clients.
     Ready,
-    /// It takes no new clients and moves its own; emits still go out.
+    /// The node rejects new clients and closes existing ones, but still delivers emits.
     Draining,
-    /// It takes no more emits.
+    /// The node also rejects emits.
     Closed,
 }
 
-/// The data plane of a node.
+/// State shared by all shards of a node.
 pub struct DataPlane {
-    /// What shards need of the configuration.
+    /// The part of the configuration that shards use.
     pub settings: ShardSettings,
-    /// Decides over clients.
+    /// Application logic for clients.
     pub handler: Arc<dyn Handler>,
-    /// The way to each shard.
+    /// Handles to all shards.
     pub shards: Arc<[ShardHandle]>,
-    /// What all shards know of rooms.
+    /// Node-wide room state.
     pub room_index: Arc<RoomIndex>,
-    /// The application's own processes that are linked to the node.
+    /// The servers linked to this node.
     pub linked_servers: LinkedServers,
-    /// What clients are held to.
+    /// Rate and subscription limits.
     pub limits: Limits,
-    /// Where recovery is asked for.
+    /// The recovery API.
     pub recovery: RecoveryService,
     /// The other nodes.
     pub peers: Arc<Peers>,
-    /// Work that shards leave to the control plane; bounded, further jobs wait on the shards.
+    /// Bounded queue of jobs for the control plane. Overflow waits in each shard's backlog.
     pub jobs: mpsc::Sender<Job>,
-    /// Emits of handlers, in order; bounded, refused when full.
+    /// Bounded queue of emits from handlers, in order. Overflow is dropped.
     pub emits: mpsc::Sender<EmitRequest>,
-    /// Makes the names of connections and sockets.
+    /// Generates connection and socket ids.
     pub ids: IdGenerator,
-    /// How its life goes.
+    /// Lifecycle phase and health.
     pub status: NodeStatus,
 }
 
-/// How a node's life goes.
+/// A node's lifecycle phase and health.
 #[derive(Debug)]
 pub struct NodeStatus {
     started_at: Instant,
     phase: AtomicU8,
-    /// Whether a part of it does not answer.
+    /// Whether a shard or the control plane is unresponsive.
     stuck: AtomicBool,
 }
 
@@ -98,17 +98,17 @@ impl Default for NodeStatus {
 }
 
 impl DataPlane {
-    /// The node's name.
+    /// Returns the node's name.
     pub fn name(&self) -> &str {
         &self.settings.name
     }
 
-    /// How long the node has been up.
+    /// Returns the time since the node started.
     pub fn uptime(&self) -> Duration {
         self.status.started_at.elapsed()
     }
 
-    /// How far the node's life has come.
+    /// Returns the current lifecycle phase.
     pub fn phase(&self) -> Phase {
         match self.status.phase.load(Ordering::Acquire) {
             0 => Phase::Starting,
@@ -118,32 +118,32 @@ impl DataPlane {
         }
     }
 
-    /// The node's life goes on.
+    /// Advances to `phase`. Never moves back to an earlier one.
     pub fn advance_phase(&self, phase: Phase) {
         self.status.phase.fetch_max(phase as u8, Ordering::AcqRel);
     }
 
-    /// Whether new clients are refused.
+    /// Returns whether new clients are rejected.
     pub fn is_draining(&self) -> bool {
         self.phase() >= Phase::Draining
     }
 
-    /// Whether emits are refused.
+    /// Returns whether emits are rejected.
     pub(crate) fn is_closed(&self) -> bool {
         self.phase() >= Phase::Closed
     }
 
-    /// Whether a shard or the control plane has not answered in time.
+    /// Returns whether a shard or the control plane is unresponsive.
     pub fn is_stuck(&self) -> bool {
         self.status.stuck.load(Ordering::Relaxed)
     }
 
-    /// A part does not answer in time, or all do again.
+    /// Sets or clears the flag that `is_stuck` returns.
     pub fn set_stuck(&self, stuck: bool) {
         self.status.stuck.store(stuck, Ordering::Relaxed);
     }
 
-    /// Engine.IO connections on this node.
+    /// Returns the number of Engine.IO connections on this node.
     pub fn connections(&self) -> usize {
         let count = |shard: &ShardHandle| shard.metrics.connections.load(Ordering::Relaxed);
         self.shards.iter().map(count).sum()

@@ -1,5 +1,5 @@
-//! From an emit to its members' outboxes: a delivery costs a reference to the shared frames, a
-//! slot in a queue and its share of a system call.
+//! Delivers emits to their recipients' outboxes. A delivery costs one reference to the shared
+//! frames, one queue slot and a share of a system call.
 
 use std::{sync::Arc, time::Instant};
 
@@ -16,15 +16,15 @@ use crate::{
 };
 
 impl ShardState {
-    /// An emit arrived.
+    /// Delivers an emit to its recipients on this shard.
     pub(super) fn emit(&mut self, emit: &Arc<Emit>) {
         let before = self.counters.deliveries;
         self.dispatch_emit(emit);
         self.track_unflushed(before, std::slice::from_ref(emit));
     }
 
-    /// Emits were dealt with, before which there were so many deliveries: if there are more now, a
-    /// flush will write them.
+    /// Records the start times of `emits` for the write latency metric, if the delivery count has
+    /// risen above `before`.
     pub(super) fn track_unflushed(&mut self, before: u64, emits: &[Arc<Emit>]) {
         if self.counters.deliveries > before {
             let since = emits.iter().map(|emit| emit.body.started_at());
@@ -75,16 +75,16 @@ impl ShardState {
         }
     }
 
-    /// A conflated room's interval ended.
+    /// Delivers a conflated room's pending value at the end of its interval.
     pub(super) fn deliver_due_value(&mut self, room: u64, now: Instant) {
         if let Some((_, _, emit)) = self.conflator.take_due(room, now) {
             self.deliver(&emit);
         }
     }
 
-    /// Gives a new member of a conflated room the value that the others have. A value that is
-    /// still on its way to this shard arrives at the room first, so that nobody sees an older
-    /// one after it.
+    /// Sends a conflated room's current value to a new member. The node's latest value is offered
+    /// to the conflator first, in case it is still in the mailbox, so that no member sees an older
+    /// value after it.
     pub(super) fn send_latest_value(
         &mut self,
         index: SocketIndex,
@@ -124,7 +124,7 @@ impl ShardState {
         self.targets = targets;
     }
 
-    /// Delivers an emit that asks for acknowledgements; returns who got it.
+    /// Delivers an emit that requests acknowledgements, and returns the recipients' ids.
     fn deliver_with_ack(&mut self, emit: &Arc<Emit>) -> Vec<Arc<str>> {
         let targets = self.collect_targets(emit);
         self.report_sent(&targets, std::slice::from_ref(emit));
@@ -139,7 +139,7 @@ impl ShardState {
         sent
     }
 
-    /// The sockets that an emit is for, each once.
+    /// Returns the recipients of an emit, without duplicates.
     pub(super) fn collect_targets(&mut self, emit: &Emit) -> Vec<SocketIndex> {
         let mut targets = std::mem::take(&mut self.targets);
         targets.clear();
@@ -161,7 +161,7 @@ impl ShardState {
         targets
     }
 
-    /// Marks a room's members; those not marked before are added to `new`.
+    /// Marks a room's members, and appends those not yet marked to `new`.
     fn mark_members(&mut self, namespace: NamespaceId, room: &str, new: &mut Vec<SocketIndex>) {
         let named = self.socket_by_id(namespace, room);
         self.marks
@@ -181,13 +181,13 @@ impl ShardState {
         }
     }
 
-    /// A socket's id is a room of its own.
+    /// Looks up a socket by its id, which also serves as a room name.
     pub(super) fn socket_by_id(&self, namespace: NamespaceId, id: &str) -> Option<SocketIndex> {
         let index = *self.by_id.get(id)?;
         (self.sockets[index as usize].namespace == namespace).then_some(index)
     }
 
-    /// Delivers an emit to one socket.
+    /// Delivers an emit to one socket, or buffers it during a CONNECT or a snapshot.
     pub(super) fn deliver_to(&mut self, index: SocketIndex, emit: &Arc<Emit>) {
         let Some(socket) = self.sockets.get_mut(index as usize) else {
             return;
@@ -221,7 +221,7 @@ impl ShardState {
                 .received_copies
                 .insert(number, self.copies.oldest())
             {
-                // It has the emit by another of its rooms.
+                // The socket already got this emit through another room.
                 recovery.advance(room, *offset);
                 return;
             }
@@ -240,7 +240,7 @@ impl ShardState {
         let recovery = socket.recovery.as_mut();
         match (&emit.delivery, recovery.filter(|it| it.has_record())) {
             (Delivery::Recoverable { offset, .. }, Some(recovery)) => {
-                // A history's entry is of one room.
+                // A log entry always has exactly one room.
                 if !recovery.advance(&emit.rooms[0], *offset) {
                     return;
                 }

@@ -1,4 +1,4 @@
-//! Carrying out what a handler asked for.
+//! Applies the effects that a handler requested, and submits jobs to the control plane.
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -16,15 +16,14 @@ use crate::{
 };
 
 impl ShardState {
-    /// Carries out effects in order. Where the client has a recovery record, acknowledgements
-    /// that follow a change of rooms wait until that change is kept; where there are peers, they
-    /// wait until those know of it.
+    /// Applies effects in order. An acknowledgement that follows a room change waits until the
+    /// socket's record is committed and peers know of the change.
     pub(super) fn apply_effects(&mut self, key: SocketKey, effects: Vec<Effect>) {
         self.run_effects(key, effects, false);
     }
 
-    /// The same; where all that was joined before is `settled`, acknowledgements need not wait for
-    /// it.
+    /// Implements `apply_effects`. If `joins_confirmed`, acknowledgements do not wait for joins
+    /// that preceded this call.
     pub(super) fn run_effects(
         &mut self,
         key: SocketKey,
@@ -88,7 +87,7 @@ impl ShardState {
         }
     }
 
-    /// Joins a room, or stays in one that it was about to leave.
+    /// Joins a room, or cancels a pending leave. Returns whether the socket's rooms changed.
     pub(super) fn join_or_rejoin(&mut self, key: SocketKey, room: &RoomName) -> bool {
         let recovery = self.recovery_state(key);
         let stays = recovery.is_some_and(|recovery| recovery.rejoin(room));
@@ -101,9 +100,11 @@ impl ShardState {
         self.join(key.index, room) || stays
     }
 
-    /// Leaves a room. From a recoverable one events are delivered until the record says that it is
-    /// left: otherwise the cursor would go on in other rooms of the slot, and a client that comes
-    /// back before would have a gap in a room that it is still in.
+    /// Leaves a room, and returns whether the socket's rooms changed.
+    ///
+    /// A recoverable room keeps delivering until a record without it is committed. Otherwise other
+    /// rooms of the slot would advance the cursor, and a client that recovered in between would
+    /// have a gap in a room that it is still in.
     pub(super) fn leave_after_commit(&mut self, key: SocketKey, room: &str) -> bool {
         if room == BROADCAST_ROOM {
             return false;
@@ -144,7 +145,7 @@ impl ShardState {
         }
     }
 
-    /// Sends an event to one socket, as a live one.
+    /// Sends a live event to one socket.
     fn emit_to(&mut self, key: SocketKey, event: &Event) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -174,7 +175,7 @@ impl ShardState {
                     snapshot_id: None,
                 };
                 let _ = shard.mailbox.send(done).await;
-                // A client waits: the shard is not to rest.
+                // A client is waiting, so skip the cooldown.
                 shard.metrics.mark_urgent();
                 shard.wake.notify_one();
             })
@@ -198,15 +199,16 @@ impl ShardState {
             };
             let _ = mailbox.send(done).await;
         };
-        // What a client asked for is done though it did not wait for the answer.
+        // Not tied to the connection: the request completes even if the client disconnects.
         self.submit_job(Box::pin(work), None);
     }
 
-    /// Leaves work to the control plane; false if more waits already than it could take soon. What
-    /// it cannot take at once waits here: an avalanche of clients comes in one turn. Work that is
-    /// `only_for` a connection is dropped if that ends before.
+    /// Submits a job to the control plane. Returns `false` if the backlog is full.
+    ///
+    /// Jobs that do not fit the queue wait in the backlog, because a reconnect storm can arrive in
+    /// one turn. A job that is `connection` a connection is dropped if that closes first.
     pub(super) fn submit_job(&mut self, work: Job, connection: Option<ConnectionKey>) -> bool {
-        /// Jobs of one shard that may wait for room, for each a client waits.
+        /// Maximum number of jobs in one shard's backlog.
         const MAX_BACKLOG: usize = 64 << 10;
         if self.job_backlog.len() >= MAX_BACKLOG {
             tracing::warn!("the control plane is overloaded; a client's request was dropped");
@@ -220,7 +222,7 @@ impl ShardState {
         true
     }
 
-    /// Gives the control plane as many of the waiting jobs as it has room for.
+    /// Moves jobs from the backlog to the control plane's queue until that is full.
     pub(super) fn drain_job_backlog(&mut self) {
         while let Some(next) = self.job_backlog.pop_front() {
             let connections = &mut self.connections;

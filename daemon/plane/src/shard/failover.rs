@@ -1,6 +1,6 @@
-//! What becomes of clients whose backend is gone: another gets them, or they are closed and come again.
+//! Failover: reassigns the clients of a lost linked server, or closes them so that they reconnect.
 //!
-//! Both take place in portions, so that neither this node nor the next backend is overrun.
+//! Both happen in batches, to avoid overloading this node or the next server.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -22,11 +22,11 @@ use crate::{
     protocol::reason::Reason,
 };
 
-/// Clients of one shard that are dealt with at once.
+/// Maximum number of clients that one shard reassigns or closes per batch.
 const FAILOVER_BATCH_SIZE: usize = 200;
 
 impl ShardState {
-    /// Deals with some of this shard's clients of a backend that is gone. Returns how many.
+    /// Fails over one batch of a lost server's clients on this shard, and returns their number.
     pub(crate) fn fail_over_clients(&mut self, from: &Arc<LinkedServer>) -> usize {
         let is_of = |state: &Self, key: ConnectionKey| {
             let connection = state.connections.get(key as u32 as usize);
@@ -46,13 +46,14 @@ impl ShardState {
         closed.count() + self.reassign_clients(from, &to_reassign)
     }
 
-    /// Whether a client is in a namespace by the word of a backend.
+    /// Returns whether a linked server has admitted any of the connection's sockets.
     fn has_admitted_linked_socket(&self, key: ConnectionKey) -> bool {
         let mut sockets = self.sockets_of(key);
         sockets.any(|it| it.linked.is_some() && it.phase.is_admitted())
     }
 
-    /// Gives some of these clients to others, with all that their backend had not dealt with.
+    /// Reassigns up to one batch of `clients` with their unacknowledged messages, and returns their
+    /// number.
     fn reassign_clients(
         &mut self,
         from: &Arc<LinkedServer>,
@@ -99,7 +100,7 @@ impl ShardState {
         count
     }
 
-    /// Gives a client to the next backend.
+    /// Moves a client to `successor`, and replays its state and unacknowledged messages there.
     fn reassign_client(
         &mut self,
         key: ConnectionKey,
@@ -129,7 +130,7 @@ impl ShardState {
         self.resume_after_queue_space(key);
     }
 
-    /// Closes connections whose clients are in a namespace that belongs to backends from now on.
+    /// Closes connections with sockets in namespaces that have just become linked.
     pub(crate) fn yield_namespaces(&mut self) {
         let handler = self.plane.handler.clone();
         let sockets = self.sockets.iter().map(|(_, socket)| socket);
@@ -141,7 +142,7 @@ impl ShardState {
         }
     }
 
-    /// Closes connections whose clients have waited for a backend for too long.
+    /// Closes connections that have waited for a linked server longer than `wait_timeout`.
     pub(super) fn close_expired_waiters(&mut self, now: Instant) {
         if self.by_client_number.is_empty() || self.plane.linked_servers.waiting_clients() == 0 {
             return;
@@ -168,14 +169,14 @@ impl ShardState {
         if since.is_none_or(|since| now.saturating_duration_since(since) < timeout) {
             return false;
         }
-        // Who merely asks for one namespace while others need no backend goes on in those.
+        // Keep a connection that works in unlinked namespaces and has only requested a linked one.
         let mut sockets = self.sockets_of(key);
         let needs_none = sockets.any(|it| it.linked.is_none() && it.connect_buffer.is_none());
         self.has_admitted_linked_socket(key) || !needs_none
     }
 }
 
-/// A client went before another backend could take it over: that is told that there was one.
+/// Replays to a successor the messages of a client that closed before it could fail over.
 fn replay_closed_client(
     from: &LinkedServer,
     servers: &LinkedServers,

@@ -1,4 +1,5 @@
-//! Towards the clients: frames into outboxes, outboxes into sockets and poll answers.
+//! Output to clients: queues frames in outboxes, and flushes outboxes to WebSockets and poll
+//! responses.
 
 use std::time::Instant;
 
@@ -15,8 +16,8 @@ use crate::{
 };
 
 impl ShardState {
-    /// Asks a client whether it is there. One that polls learns of it before all that waits: that may take
-    /// many polls, and the client would be gone.
+    /// Queues a heartbeat ping. For a polling client it skips the queue, because a backlog may take
+    /// many polls and the client would time out.
     pub(super) fn ping(&mut self, key: ConnectionKey) {
         let connection = connection_of(&mut self.connections, key);
         let Some(connection) = connection.filter(|connection| connection.websocket.is_none())
@@ -31,7 +32,7 @@ impl ShardState {
         self.after_enqueue(key, None);
     }
 
-    /// Queues frames for a connection; closes it if they do not fit.
+    /// Queues frames for a connection, and closes it if they do not fit.
     pub(super) fn send(&mut self, key: ConnectionKey, frames: &[Frame], policy: DropPolicy) {
         let limits = self.outbox_limits();
         let Some(connection) = connection_of(&mut self.connections, key) else {
@@ -42,7 +43,8 @@ impl ShardState {
             counters.dropped += 1;
             return;
         }
-        // The parts of a binary event stay together, so only a single frame may be replaced.
+        // The frames of a binary event must stay together, so only a single frame may be replaced
+        // or dropped.
         let policy = if frames.len() > 1 {
             DropPolicy::Never
         } else {
@@ -65,7 +67,7 @@ impl ShardState {
         self.after_enqueue(key, close_reason);
     }
 
-    /// Frames were queued for a connection, or did not fit and end it.
+    /// Marks a connection dirty after queueing, or closes it if there is a `close_reason`.
     pub(super) fn after_enqueue(&mut self, key: ConnectionKey, close_reason: Option<Reason>) {
         match close_reason {
             None => self.mark_dirty(key),
@@ -76,7 +78,7 @@ impl ShardState {
         }
     }
 
-    /// Queues the frames of a replay.
+    /// Queues replayed frames, which are exempt from the outbox limit.
     pub(super) fn send_replay(&mut self, key: ConnectionKey, frames: Vec<Frame>) {
         let limits = self.outbox_limits();
         let Some(connection) = connection_of(&mut self.connections, key) else {
@@ -84,7 +86,7 @@ impl ShardState {
         };
         let before = connection.outbox.bytes();
         for frame in frames {
-            // Never an error: it is bounded elsewhere.
+            // Cannot fail: the history's limits bound a replay.
             let _ = connection.queue(limits, |outbox, _| outbox.push_replay(frame.clone()));
         }
         self.counters
@@ -92,13 +94,13 @@ impl ShardState {
         self.mark_dirty(key);
     }
 
-    /// Notes that a connection has something to write.
+    /// Schedules a connection for the next flush.
     pub(super) fn mark_dirty(&mut self, key: ConnectionKey) {
         let Some(connection) = connection_of(&mut self.connections, key) else {
             return;
         };
-        // During a flush a connection may still wait for its turn in it; one that asks has its
-        // answer sooner.
+        // During a flush, the connection may still be waiting for its slice. List it again, so that
+        // its reply goes out sooner.
         let again = self.flushing && self.dirty.last() != Some(&key);
         if !connection.dirty || again {
             connection.dirty = true;
@@ -109,23 +111,25 @@ impl ShardState {
         }
     }
 
-    /// Whether a turn has led to so much that it must not go on before a flush: others wait.
+    /// Returns whether this turn has queued so much that it must flush before it continues.
     pub(super) fn needs_early_flush(&self) -> bool {
-        /// Deliveries between two flushes: some milliseconds of work.
+        /// A few milliseconds of work.
         const MAX_DELIVERIES_PER_FLUSH: u64 = 64 << 10;
         self.counters.deliveries - self.deliveries_at_flush >= MAX_DELIVERIES_PER_FLUSH
     }
 
-    /// What there is to flush now. What becomes dirty until [`State::end_flush`] is not in it.
+    /// Starts a flush and returns the dirty connections. Those that become dirty before `end_flush`
+    /// are listed separately.
     pub(super) fn begin_flush(&mut self) -> Vec<ConnectionKey> {
         self.flushing = true;
         self.deliveries_at_flush = self.counters.deliveries;
         std::mem::take(&mut self.dirty)
     }
 
-    /// Flushes what clients led to since the last turn, or since the last slice of a flush.
+    /// Flushes replies to clients outside the regular flush, or between two of its slices.
     pub(super) fn flush_replies(&mut self) {
-        /// More than clients lead to by themselves: a flush of its own.
+        /// More dirty connections than replies alone would cause; these are left to a regular
+        /// flush.
         const MAX_INLINE_FLUSH_CONNECTIONS: usize = 256;
         if self.dirty.len() <= MAX_INLINE_FLUSH_CONNECTIONS {
             for key in std::mem::take(&mut self.dirty) {
@@ -134,11 +138,11 @@ impl ShardState {
         }
     }
 
-    /// The flush of these is over.
+    /// Ends a flush and records the write latency of its emits.
     pub(super) fn end_flush(&mut self, mut flushed: Vec<ConnectionKey>) {
         self.flushing = false;
         if self.dirty.is_empty() {
-            // For its capacity.
+            // Reuse the allocation.
             flushed.clear();
             self.dirty = flushed;
         }
@@ -150,10 +154,10 @@ impl ShardState {
         }
     }
 
-    /// Writes what the peers of some connections take now.
+    /// Flushes a slice of connections.
     ///
-    /// Between two flushes the kernel's work has driven most of them out of the processor's caches.
-    /// A first look at all, which needs nothing of one another, lets their memory arrive together.
+    /// Kernel work between flushes evicts most of them from the CPU cache. A first pass of
+    /// independent reads prefetches them all in parallel.
     pub(super) fn flush_slice(&mut self, keys: &[ConnectionKey]) {
         let waiting = keys
             .iter()
@@ -176,7 +180,7 @@ impl ShardState {
         })
     }
 
-    /// Writes what a connection's peer takes now.
+    /// Writes as much of a connection's outbox as its transport accepts now.
     pub(super) fn flush_connection(&mut self, key: ConnectionKey) {
         let (payload, limit) = (
             self.plane.settings.max_payload_bytes,

@@ -1,4 +1,4 @@
-//! What comes from clients: bytes and polls become packets, packets become actions.
+//! Handles input from clients: decodes WebSocket messages and POSTs into packets, and acts on them.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -37,17 +37,18 @@ use crate::{
     },
 };
 
-/// Reads of one WebSocket before the shard looks at others.
+/// Reads from one WebSocket before yielding to other connections.
 const MAX_READS_PER_POLL: usize = 2;
 
-/// Bytes of pongs that may wait beyond the outbox's limit.
+/// Bytes of pongs that may be queued beyond the outbox limit.
 const CONTROL_FRAME_ALLOWANCE_BYTES: usize = 64 << 10;
 
-/// Packets of one POST before the shard looks at others.
+/// Packets handled from one POST before yielding to other connections.
 const MAX_POST_PACKETS_PER_TURN: usize = 1000;
 
 impl ShardState {
-    /// A connection opened by WebSocket: gives it its stream. Returns the id to read it by.
+    /// Attaches the WebSocket of a connection that was opened with one. Returns the id for its
+    /// reader task.
     pub fn attach(&mut self, key: ConnectionKey, detached: DetachedWebSocket) -> Option<u64> {
         let id = u64::from(self.next_generation());
         let connection = self.connection(key)?;
@@ -62,7 +63,8 @@ impl ShardState {
         Some(id)
     }
 
-    /// A WebSocket came for a polling connection. Returns the connection and the id to read it by.
+    /// Attaches a WebSocket as the upgrade probe of a polling connection. Returns the connection
+    /// and the id for its reader task.
     pub(crate) fn adopt(
         &mut self,
         sid: &str,
@@ -91,7 +93,7 @@ impl ShardState {
         }
     }
 
-    /// One look at a WebSocket: ready when there is nothing more to read from it, ever.
+    /// Reads and handles input from a WebSocket. Returns `Ready` once it is closed or gone.
     pub(super) fn poll_websocket(
         &mut self,
         key: ConnectionKey,
@@ -109,7 +111,7 @@ impl ShardState {
             let before = outbox.bytes();
             let unblocked = websocket.poll_unblocked(cx);
             let step = if is_paused && via == PacketSource::Transport {
-                // Whoever ends the pause wakes the task.
+                // `try_resume` wakes this task.
                 Poll::Pending
             } else if websocket.decode_read_ahead(readers, outbox, &mut received) {
                 Poll::Ready(ReadStep::Buffered)
@@ -125,7 +127,7 @@ impl ShardState {
                 self.counters.update_outbox_bytes(before, after);
             }
             if after > before && limit > 0 && after > limit + CONTROL_FRAME_ALLOWANCE_BYTES {
-                // It asks without reading the answers.
+                // The client sends pings without reading the pongs.
                 self.counters.slow_readers += 1;
                 self.handle_stream_end(key, via, Reason::SlowReader);
                 return Poll::Ready(());
@@ -147,13 +149,13 @@ impl ShardState {
                 }
             }
         }
-        // Others on this shard want to be read, too.
+        // Yield to the shard's other connections.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// A WebSocket of a connection by its id, and what it is to the connection now: a probe may
-    /// have become the transport with the packet before.
+    /// Looks up a connection's WebSocket by id, with its current role. The previous packet may have
+    /// turned a probe into the transport.
     fn websocket(
         &mut self,
         key: ConnectionKey,
@@ -183,7 +185,8 @@ impl ShardState {
         }
     }
 
-    /// Handles the messages of one read.
+    /// Handles the messages from one read, and buffers the rest if one of them pauses the
+    /// connection.
     fn handle_messages(&mut self, key: ConnectionKey, id: u64, messages: Vec<WsMessage>) {
         let mut messages = messages.into_iter();
         while let Some(message) = messages.next() {
@@ -199,19 +202,19 @@ impl ShardState {
         }
     }
 
-    /// How many namespaces a client waits for.
+    /// Returns the number of a connection's CONNECTs that are being decided.
     fn pending_connects(&mut self, key: ConnectionKey) -> usize {
         let connection = self.connection(key);
         connection.map_or(0, |connection| connection.joining.len())
     }
 
-    /// Whether a WebSocket carries the connection, and does not merely want to.
+    /// Returns whether a WebSocket is the connection's transport rather than a probe.
     fn is_transport(&mut self, key: ConnectionKey, id: u64) -> bool {
         let found = self.websocket(key, id);
         found.is_some_and(|(_, _, via, _)| via == PacketSource::Transport)
     }
 
-    /// Handles one message.
+    /// Handles one WebSocket message.
     pub(super) fn handle_message(&mut self, key: ConnectionKey, id: u64, message: WsMessage) {
         self.counters.bytes_in += message.len() as u64;
         let Some((websocket, outbox, via, _)) = self.websocket(key, id) else {
@@ -238,7 +241,7 @@ impl ShardState {
         }
     }
 
-    /// Tells the log of a message that was longer than it may be.
+    /// Logs the rejection of a message, if the close code says that it was too large.
     fn log_oversized_message(&mut self, key: ConnectionKey, code: u16) {
         if code == CLOSE_MESSAGE_TOO_BIG
             && let Some(connection) = self.connection(key)
@@ -276,14 +279,14 @@ impl ShardState {
         self.rearm(key);
     }
 
-    /// A poll: answered when there is something to say.
+    /// Handles a long poll, which is answered once there are packets to send.
     pub fn poll(&mut self, sid: &str, reply: oneshot::Sender<PollResponse>) {
         let Some(key) = self.by_sid.get(sid).copied() else {
             let response = self.take_final_response(sid);
             let _ = reply.send(response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid)));
             return;
         };
-        // The poll may come in before a timer that was due.
+        // The poll may arrive before an overdue timer has fired.
         self.tick_connection(key, Instant::now());
         if self.connection(key).is_none() {
             let _ = reply.send(PollResponse::Rejected(Rejection::UnknownSid));
@@ -292,7 +295,7 @@ impl ShardState {
         self.poll_connection(key, reply);
     }
 
-    /// A poll for a connection that exists.
+    /// Registers a long poll on an existing connection.
     pub fn poll_connection(&mut self, key: ConnectionKey, reply: oneshot::Sender<PollResponse>) {
         let Some(connection) = self.connection(key) else {
             return;
@@ -302,7 +305,7 @@ impl ShardState {
             return;
         }
         if connection.poll.is_some() {
-            // Two polls at once break the protocol; a poll that was given up ends the session.
+            // Overlapping polls violate the protocol and end the session.
             let _ = reply.send(PollResponse::Rejected(Rejection::Overlap));
             return self.close(key, Reason::TransportError);
         }
@@ -314,7 +317,7 @@ impl ShardState {
         }
     }
 
-    /// The client of a waiting poll went away.
+    /// Closes a connection whose client aborted its pending poll.
     pub(crate) fn handle_poll_aborted(&mut self, sid: &str) {
         let Some(key) = self.by_sid.get(sid).copied() else {
             return;
@@ -328,12 +331,12 @@ impl ShardState {
         }
     }
 
-    /// Whether there is a connection of that id.
+    /// Returns whether this shard has the connection `sid`.
     pub fn has_connection(&self, sid: &str) -> bool {
         self.by_sid.contains_key(sid)
     }
 
-    /// Packets sent by POST, handled in order. It is answered behind the last.
+    /// Handles the packets of a POST in order, and responds after the last one.
     pub fn post(&mut self, sid: &str, body: Bytes, reply: oneshot::Sender<PostResponse>) {
         let (key, body) = match self.validate_post(sid, body) {
             Ok(validated) => validated,
@@ -350,7 +353,7 @@ impl ShardState {
         }
     }
 
-    /// Whose POST it is, and its text.
+    /// Validates a POST, and returns its connection and its body as UTF-8.
     fn validate_post(
         &mut self,
         sid: &str,
@@ -363,7 +366,7 @@ impl ShardState {
             return Err(Rejection::BadRequest);
         }
         if connection.pause.as_ref().is_some_and(|it| it.has_post()) {
-            // Two at once break the protocol, and could fill the memory.
+            // Overlapping POSTs violate the protocol and could exhaust memory.
             self.close(key, Reason::TransportError);
             return Err(Rejection::Overlap);
         }
@@ -376,7 +379,7 @@ impl ShardState {
             })
     }
 
-    /// Handles the packets of a POST that nobody has looked at.
+    /// Handles the remaining packets of a POST, until it is done or the connection pauses.
     pub(super) fn read_post(&mut self, key: ConnectionKey, mut post: PendingPost) {
         let body = post.body.clone();
         let mut packets = engine::decode_payload(&body[post.offset..]);
@@ -410,7 +413,7 @@ impl ShardState {
         }
     }
 
-    /// Answers a waiting poll with a no-op, so that the client can move to its WebSocket.
+    /// Answers a pending poll with a no-op, so that the client can upgrade to its WebSocket.
     pub(super) fn release_poll(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
@@ -427,7 +430,7 @@ impl ShardState {
         let Some(connection) = self.connection(key) else {
             return;
         };
-        // Behind a close frame nothing may come.
+        // Nothing may follow a close frame.
         if let Some(probe) = &mut connection.probe
             && !probe.0.is_closing()
         {
@@ -449,7 +452,7 @@ impl ShardState {
         }
     }
 
-    /// The probing WebSocket becomes the transport.
+    /// Promotes the probing WebSocket to the connection's transport.
     pub(super) fn upgrade(&mut self, key: ConnectionKey) {
         self.counters.polling = self.counters.polling.saturating_sub(1);
         self.release_poll(key);
@@ -462,7 +465,8 @@ impl ShardState {
         let (websocket, mut outbox) = *probe;
         let waiting = std::mem::take(&mut connection.outbox);
         let before = waiting.bytes();
-        // Behind a close frame nothing may come: what waits for a poll is lost with the transport.
+        // Nothing may follow a close frame, so in that case the packets queued for polling are
+        // lost.
         if !websocket.is_closing() {
             outbox.append_all(waiting);
         }
@@ -486,7 +490,7 @@ impl ShardState {
         self.rearm(key);
     }
 
-    /// The client leaves a namespace.
+    /// Handles a client's DISCONNECT from a namespace.
     pub(super) fn handle_leave(&mut self, key: ConnectionKey, namespace: &str) {
         match self.socket_in(key, namespace) {
             Some(index) => self.end_socket(index, Reason::ClientDisconnect),
@@ -499,14 +503,14 @@ impl ShardState {
         self.close_if_requested(key);
     }
 
-    /// The client emits: the handler decides.
+    /// Passes a client's event to the handler or to its linked server.
     pub(super) fn handle_event(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
         self.counters.events += 1;
         let Some(index) = self.socket_in(key, &incoming.namespace) else {
             return self.close(key, Reason::ParseError);
         };
         if self.sockets[index as usize].connect_buffer.is_some() {
-            // The client speaks before its CONNECT was answered.
+            // The client sent an event before its CONNECT was answered.
             return self.close(key, Reason::ParseError);
         }
         let Ok(event) = socket::event(&incoming.data) else {
@@ -529,8 +533,8 @@ impl ShardState {
         });
     }
 
-    /// Lets the handler decide, then carries out what it asked for. If it panics, none of it is,
-    /// and the connection is closed.
+    /// Calls the handler and applies its effects. If it panics, discards the effects and closes the
+    /// connection.
     pub(super) fn call_handler(
         &mut self,
         index: SocketIndex,
@@ -560,7 +564,7 @@ impl ShardState {
         }
     }
 
-    /// The client acknowledges; an answer nobody waits for is ignored.
+    /// Handles a client's acknowledgement. Unexpected ones are ignored.
     pub(super) fn handle_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
         let Some(index) = self.socket_in(key, &incoming.namespace) else {
             return self.close(key, Reason::ParseError);
@@ -575,7 +579,7 @@ impl ShardState {
         }
     }
 
-    /// A message on the raw endpoint.
+    /// Handles a message on the raw Engine.IO endpoint.
     pub(super) fn handle_raw(&mut self, key: ConnectionKey, message: RawMessage) {
         let frame = match self.plane.handler.clone().raw(message) {
             Some(RawMessage::Text(text)) => engine::message(&text),
@@ -585,7 +589,7 @@ impl ShardState {
         self.send(key, &[frame], DropPolicy::Never);
     }
 
-    /// The socket of a connection in a namespace.
+    /// Returns a connection's socket in a namespace.
     pub(super) fn socket_in(&mut self, key: ConnectionKey, namespace: &str) -> Option<SocketIndex> {
         let namespace = self.plane.room_index.namespaces.find(namespace)?;
         let connection = self.connection(key)?;

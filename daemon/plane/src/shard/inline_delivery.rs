@@ -1,39 +1,43 @@
-//! A shard that sleeps lends its state out. Whoever has a single emit for a few of its clients writes it to them, and
-//! lets the shard sleep: to wake a thread takes longer than that.
+//! Fast path for a single small emit: the caller's thread delivers it while the shard is parked,
+//! which is faster than waking the shard.
 //!
-//! The state is away only while all tasks of the shard wait. So for them such an emit is like one from the mailbox.
+//! The state is available only while all of the shard's tasks are idle, so to them the emit looks
+//! like one from the mailbox.
 //!
-//! **Invariant:** an emit that is delivered here overtakes no command. None leaves the mailbox while the state is lent.
+//! **Invariant:** an inline emit overtakes no command. None leaves the mailbox while the state is
+//! parked.
 
 use std::sync::{Arc, Mutex};
 
 use super::state::ShardState;
 use crate::{event::Emit, locks::lock, protocol::frame::total_ws_len};
 
-/// Members of an emit's rooms, and its bytes, up to which it is delivered so. A shard that wakes waits for that.
+/// Maximum recipients and bytes of an inline delivery. Small, because a waking shard must wait for
+/// it.
 const MAX_INLINE_MEMBERS: usize = 4;
 const MAX_INLINE_BYTES: usize = 16 << 10;
 
-/// Where a shard's state is while its thread sleeps.
+/// Holds a shard's state while its thread is parked.
 #[derive(Default)]
 pub struct ParkedState(Mutex<Option<Box<ShardState>>>);
 
 impl ParkedState {
-    /// The shard goes to sleep.
+    /// Stores the state as the shard's thread parks.
     pub(super) fn park(&self, mut state: Box<ShardState>) {
         state.is_parked = true;
         *lock(&self.0) = Some(state);
     }
 
-    /// It wakes. None if a borrower has panicked, and left the state half changed.
+    /// Takes the state back as the thread wakes. Returns `None` if an inline delivery panicked and
+    /// left it inconsistent.
     pub(super) fn unpark(&self) -> Option<Box<ShardState>> {
         let mut state = self.0.lock().ok()?.take()?;
         state.is_parked = false;
         Some(state)
     }
 
-    /// Delivers an emit and writes it, if the shard sleeps and that is little work; else it is for the mailbox. Never
-    /// waits.
+    /// Delivers and writes a small emit if the shard is parked and idle. Returns `false` if the
+    /// emit must go through the mailbox. Never blocks.
     pub(crate) fn try_deliver(&self, emit: &Arc<Emit>) -> bool {
         let Ok(mut parked) = self.0.try_lock() else {
             return false;
@@ -59,7 +63,7 @@ impl ShardState {
 
     fn fits_inline(&self, emit: &Emit) -> bool {
         let rooms = emit.rooms.iter().chain(&emit.except);
-        // A room without members may be a socket's id.
+        // A room without members may be a socket id.
         let members = rooms.map(|room| self.rooms.members(emit.namespace, room).len().max(1));
         total_ws_len(emit.body.plain_frames()) <= MAX_INLINE_BYTES
             && members.take(MAX_INLINE_MEMBERS + 1).sum::<usize>() <= MAX_INLINE_MEMBERS

@@ -1,6 +1,6 @@
-//! Answers that promise what will be emitted to a room wait until every peer knows of its member:
-//! an emit may be accepted anywhere. Bounded: a peer that is about to die shall not keep clients
-//! waiting.
+//! The interest barrier: delays the reply to a join until every peer has acknowledged the room,
+//! because an emit may be accepted on any node. The wait is bounded, so that a failing peer cannot
+//! stall clients.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use super::{command::SocketKey, rooms::SocketIndex, state::ShardState};
 use crate::{peers::INTEREST_ACK_TIMEOUT, protocol::frame::Frame, transport::outbox::DropPolicy};
 
-/// A socket that waits for the peers.
+/// A socket that is waiting at the barrier.
 pub(super) struct BarrierWaiter {
     interest_seq: u64,
     deadline: Instant,
@@ -17,25 +17,25 @@ pub(super) struct BarrierWaiter {
     action: BarrierAction,
 }
 
-/// What follows.
+/// The action to run after the barrier.
 pub(super) enum BarrierAction {
-    /// An acknowledgement goes out.
+    /// Sends an acknowledgement to the client.
     SendAck(Vec<Frame>),
-    /// Work of this number begins.
+    /// Starts the snapshot with this id.
     StartSnapshot(u64),
-    /// Whoever waits goes on.
+    /// Wakes a waiting task.
     Wake(oneshot::Sender<()>),
 }
 
 impl ShardState {
-    /// Notes that a socket has joined a room.
+    /// Raises the interest sequence number that a socket must wait for.
     pub(super) fn required_interest_seq(&mut self, index: SocketIndex, interest_seq: u64) {
         let socket = &mut self.sockets[index as usize];
         socket.interest_seq = socket.interest_seq.max(interest_seq);
     }
 
-    /// Goes on once every peer knows of all rooms that the socket is in: at once, if the node is
-    /// alone.
+    /// Runs `action` once all peers have acknowledged the socket's rooms; immediately on a
+    /// standalone node.
     pub(super) fn run_after_barrier(&mut self, key: SocketKey, action: BarrierAction) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -52,8 +52,7 @@ impl ShardState {
         });
     }
 
-    /// Lets those go on whom every peer knows of, and those who have waited long enough. Returns
-    /// when the next has.
+    /// Releases the waiters that are acknowledged or have timed out. Returns the next deadline.
     pub(super) fn poll_barrier(&mut self, now: Instant) -> Option<Instant> {
         while let Some(first) = self.barrier_waiters.front() {
             let is_acked = self.plane.peers.is_interest_acked(first.interest_seq);
@@ -78,7 +77,7 @@ impl ShardState {
         }
     }
 
-    /// An acknowledgement also waits until the socket is fed and its record is kept.
+    /// Sends an acknowledgement, or defers it until the record write in flight is done.
     fn send_ack(&mut self, key: SocketKey, frames: Vec<Frame>) {
         let Some(socket) = self.socket(key) else {
             return;

@@ -1,8 +1,9 @@
-//! Clients whose backends decide over them: what is said to those, and what they ask for.
+//! A shard's side of linked namespaces: forwards client traffic to linked servers and applies their
+//! commands.
 //!
-//! A connection has at most one backend, from the first linked namespace that its client asks for. A
-//! socket of such a namespace is asked about when all is ready to answer CONNECT, and waits for its
-//! backend's word. What the handler does not answer itself goes to the backend.
+//! A connection has at most one server, assigned at its first CONNECT to a linked namespace. The
+//! server is asked for approval as the last step before the CONNECT reply. Events that the handler
+//! does not handle go to the server.
 
 use std::{sync::Arc, time::Instant};
 
@@ -33,28 +34,28 @@ use crate::{
     transport::outbox::DropPolicy,
 };
 
-/// The backend that a connection has, or that it waits for.
+/// A connection's assignment to a linked server, which may be lost or the placeholder.
 pub(super) struct ServerBinding {
     pub(super) server: Arc<LinkedServer>,
     client: ClientNumber,
     pub(super) bound_at: Instant,
-    /// Whether the backend has closed the connection.
+    /// Whether the server has asked to close the connection.
     close_requested: bool,
 }
 
-/// What a socket has to do with its backend.
+/// State of a socket in a linked namespace.
 pub(super) struct LinkedSocket {
-    /// What the backend keeps with it.
+    /// The server's `socket.data`.
     data: Option<Bytes>,
-    /// Whether a client that came back has that again.
+    /// Whether `data` was restored for a recovered socket.
     is_data_restored: bool,
-    /// The name under which the backend itself lets the client come back.
+    /// The `pid` that the server issued for its own recovery.
     pub(super) pid: Option<Arc<str>>,
-    /// Events that the client may send now, if they are limited.
+    /// Rate limiter for the client's events, if they are limited.
     rate_limiter: Option<TokenBucket>,
 }
 
-/// What a backend answers CONNECT with.
+/// Payload of a linked server's CONNECT reply.
 #[derive(Default, Deserialize)]
 struct ConnectReply {
     sid: Option<String>,
@@ -62,7 +63,7 @@ struct ConnectReply {
 }
 
 impl LinkedSocket {
-    /// A socket on its way in, which may send so many events in a second.
+    /// Creates the state of a new socket. An `events_per_second` of 0 means no limit.
     pub(super) fn new(events_per_second: u32) -> Self {
         Self {
             data: None,
@@ -73,7 +74,7 @@ impl LinkedSocket {
         }
     }
 
-    /// One that comes back under this id.
+    /// Creates the state of a recovered socket, restoring its retained data.
     pub(super) fn recovered(events_per_second: u32, servers: &LinkedServers, id: &str) -> Self {
         let retained = servers.take_retained_data(id);
         Self {
@@ -85,7 +86,7 @@ impl LinkedSocket {
 }
 
 impl ShardState {
-    /// Asks a socket's backend whether it may come in.
+    /// Asks a socket's linked server to approve its CONNECT.
     pub(super) fn request_server_approval(&mut self, key: SocketKey) {
         let Some(connection) = self.socket(key).map(|socket| socket.connection) else {
             return;
@@ -96,7 +97,7 @@ impl ShardState {
         }
     }
 
-    /// Gives a connection to a backend, if it has none.
+    /// Assigns a server to a connection that has none.
     fn assign_server(&mut self, key: ConnectionKey) {
         let plane = self.plane.clone();
         let index = self.index;
@@ -122,7 +123,7 @@ impl ShardState {
         self.by_client_number.insert(client, key);
     }
 
-    /// Says something to the backend of a connection.
+    /// Queues a message for a connection's server, if it has one.
     fn send_to_server(&mut self, key: ConnectionKey, message: ToServer) {
         if let Some(binding) = self
             .connection(key)
@@ -132,7 +133,8 @@ impl ShardState {
         }
     }
 
-    /// What a backend is told of a socket that it has to do with.
+    /// Describes a socket for its server. Returns `None` if the socket is not linked or not yet
+    /// announced.
     pub(super) fn linked_socket_info(&self, index: SocketIndex) -> Option<LinkedSocketInfo> {
         let socket = self.sockets.get(index as usize)?;
         let linked = socket.linked.as_ref()?;
@@ -153,7 +155,8 @@ impl ShardState {
         })
     }
 
-    /// A client sent an event that its backend answers.
+    /// Forwards a client's event to its server, and pauses the client when it reaches its rate
+    /// limit.
     pub(super) fn forward_event(
         &mut self,
         key: ConnectionKey,
@@ -172,7 +175,7 @@ impl ShardState {
         self.forward_packet(key, text, incoming.attachments);
     }
 
-    /// A client answered what its backend asked.
+    /// Forwards a client's acknowledgement to its server.
     pub(super) fn forward_ack(&mut self, key: ConnectionKey, incoming: IncomingPacket) {
         let (count, data) = (incoming.attachments.len(), &incoming.data);
         let id = incoming.id.unwrap_or_default();
@@ -194,7 +197,7 @@ impl ShardState {
         }
     }
 
-    /// Somebody else than the backend changed a socket's rooms.
+    /// Notifies the server of a join or leave that it did not request.
     pub(super) fn notify_room_change(&mut self, key: SocketKey, room: &Arc<str>, joined: bool) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -216,7 +219,7 @@ impl ShardState {
         });
     }
 
-    /// A socket is about to leave its rooms and go.
+    /// Notifies the server of a disconnect. Call before the socket leaves its rooms.
     pub(super) fn notify_disconnect(&mut self, index: SocketIndex, reason: Reason) {
         let Some(snapshot) = self.linked_socket_info(index) else {
             return;
@@ -237,7 +240,7 @@ impl ShardState {
         self.send_to_server(connection, gone);
     }
 
-    /// A connection has changed over to a WebSocket.
+    /// Notifies the server that a connection upgraded to WebSocket.
     pub(super) fn notify_upgrade(&mut self, key: ConnectionKey) {
         if let Some(binding) = self
             .connection(key)
@@ -247,7 +250,7 @@ impl ShardState {
         }
     }
 
-    /// A connection ends.
+    /// Releases a closed connection from its server, and notifies the server.
     pub(super) fn unbind_server(
         &mut self,
         binding: &ServerBinding,
@@ -263,7 +266,8 @@ impl ShardState {
         });
     }
 
-    /// What a backend asks for, in order. One that has lost a client has no say over it.
+    /// Applies a server's commands in order. Ignores those for clients that have failed over to
+    /// another server.
     pub(crate) fn apply_client_commands(
         &mut self,
         server: u64,
@@ -309,7 +313,7 @@ impl ShardState {
         }
     }
 
-    /// A backend sends a client a packet.
+    /// Handles a packet that a server sends to a client.
     fn handle_server_packet(&mut self, key: ConnectionKey, packet: Packet, volatile: bool) {
         let Ok(envelope) = socket::envelope(&packet.text) else {
             return tracing::warn!("a backend sent what is no packet");
@@ -340,7 +344,8 @@ impl ShardState {
                 return self.end_socket(index, Reason::ServerDisconnect);
             }
             Kind::Event | Kind::BinaryEvent => {
-                // Such a client takes any last string for its offset.
+                // A client with a `pid` takes any trailing string for its offset, so append a
+                // `null`.
                 let has_pid = self.sockets[index as usize].has_record();
                 if has_pid && envelope.id.is_none() && packet.text.ends_with("\"]") {
                     let start = &packet.text[..packet.text.len() - 1];
@@ -365,7 +370,8 @@ impl ShardState {
         }
     }
 
-    /// A connection ends if its backend has closed it, once all clients that this has let in have their answers.
+    /// Closes a connection that its server asked to close, once all approved sockets have their
+    /// CONNECT replies.
     pub(super) fn close_if_requested(&mut self, key: ConnectionKey) {
         let binding = self
             .connection(key)
@@ -376,7 +382,8 @@ impl ShardState {
         }
     }
 
-    /// A backend lets a client in that has left the namespace meanwhile.
+    /// Reports a disconnect to a server that approved a CONNECT after the client had left the
+    /// namespace.
     fn reject_stale_connect(&mut self, key: ConnectionKey, envelope: &Envelope<'_>) {
         if envelope.kind != Kind::Connect {
             return;
@@ -402,7 +409,7 @@ impl ShardState {
             return;
         };
         if socket.phase.is_admitted() {
-            // By the word of another.
+            // An earlier server already approved the socket.
             return;
         }
         let reply: ConnectReply = serde_json::from_str(reply).unwrap_or_default();
@@ -414,7 +421,7 @@ impl ShardState {
         self.approve(key);
     }
 
-    /// The client comes back under the id that its backend knew it by.
+    /// Changes a socket's id to the one under which its server recovered it.
     fn change_socket_id(&mut self, index: SocketIndex, id: Arc<str>) {
         let socket = &mut self.sockets[index as usize];
         let old = std::mem::replace(&mut socket.id, id.clone());
@@ -440,14 +447,14 @@ impl ShardState {
             let Some(socket) = self.socket(key) else {
                 return;
             };
-            // Its own room a socket is always in.
+            // A socket is implicitly in the room named by its id.
             if **room == *socket.id && self.plane.ids.is_local_socket_id(room) {
                 continue;
             }
             changed |= match RoomName::new(room.as_str()) {
                 Ok(room) if joins => self.join_or_rejoin(key, &room),
                 Ok(room) => self.leave_after_commit(key, &room),
-                // The link has complained of it.
+                // The link has already logged the invalid name.
                 Err(_) => false,
             };
         }

@@ -1,4 +1,4 @@
-//! What clients ask by HTTP of a connection on any shard of this node.
+//! Routes HTTP polls and POSTs to the shard that owns their connection.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use crate::{
 };
 
 impl DataPlane {
-    /// Where a connection lives by its id.
+    /// Decodes a connection's location from its id.
     pub fn location(&self, sid: &str) -> Result<ConnectionLocation, Rejection> {
         let location = self.ids.locate(sid, self.shards.len());
         location.ok_or(Rejection::UnknownSid)
     }
 
-    /// The shard of this node that a connection's id names.
+    /// Returns the local shard that a connection id points to.
     pub(crate) fn shard_of(&self, sid: &str) -> Result<usize, Rejection> {
         match self.location(sid)? {
             ConnectionLocation::Local(shard) => Ok(shard),
@@ -26,7 +26,8 @@ impl DataPlane {
         }
     }
 
-    /// A poll of a connection on one of the shards. To be dropped when the client goes away.
+    /// Sends a long poll to shard `owner` and waits for the response. Drop the future when the
+    /// client disconnects.
     pub async fn poll(&self, owner: usize, sid: Arc<str>) -> PollResponse {
         let (reply, response) = oneshot::channel();
         let poll = Command::Poll {
@@ -37,7 +38,7 @@ impl DataPlane {
         self.wait_for_poll_response(owner, sid, response).await
     }
 
-    /// The answer to a poll that was given to a shard.
+    /// Waits for the response to a poll that a shard already has.
     pub async fn wait_for_poll_response(
         &self,
         owner: usize,
@@ -53,13 +54,13 @@ impl DataPlane {
         let mut response = response.await;
         guard.completed = true;
         if let Ok(PollResponse::Packets(_, Some(post))) = &mut response {
-            // Nothing is ever sent on it. It closes once that answer is written.
+            // Wait until the preceding POST response is written, which closes this channel.
             let _ = post.await;
         }
         response.unwrap_or(PollResponse::Rejected(Rejection::UnknownSid))
     }
 
-    /// Packets for a connection on one of the shards.
+    /// Sends a POST to shard `owner` and waits for the response.
     pub async fn post(&self, owner: usize, sid: Arc<str>, body: Bytes) -> PostResponse {
         let (reply, response) = oneshot::channel();
         let post = Command::Post { sid, body, reply };
@@ -68,13 +69,13 @@ impl DataPlane {
     }
 }
 
-/// The answer to a POST that was given to a shard.
+/// Waits for the response to a POST that a shard already has.
 pub async fn wait_for_post_response(response: oneshot::Receiver<PostResponse>) -> PostResponse {
     let response = response.await;
     response.unwrap_or(PostResponse::Rejected(Rejection::UnknownSid))
 }
 
-/// Notices that the client of a waiting poll went away: whoever answers it is dropped.
+/// Notifies the shard if the request's future is dropped before the poll completes.
 struct PollAbortGuard<'a> {
     plane: &'a DataPlane,
     owner: usize,
@@ -88,7 +89,7 @@ impl Drop for PollAbortGuard<'_> {
             let gone = Command::PollAborted {
                 sid: self.sid.clone(),
             };
-            // If the mailbox is full, the next ping finds out.
+            // If the mailbox is full, the next ping detects the loss.
             let _ = self.plane.shards[self.owner].mailbox.try_send(gone);
         }
     }

@@ -1,4 +1,4 @@
-//! A shard's part of the questions and acts in [`crate::hub::query`].
+//! One shard's part of the queries and actions in [`crate::hub::query`].
 
 use std::{
     collections::{HashMap, HashSet},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl ShardState {
-    /// What can be known of the sockets of a target.
+    /// Returns the connected sockets that match `target`.
     pub(crate) fn list_sockets(&mut self, target: &Target) -> Vec<SocketInfo> {
         let found = self.connected_sockets(target);
         found
@@ -34,8 +34,7 @@ impl ShardState {
             .collect()
     }
 
-    /// How many sockets a target has, and what can be known of the first `limit` of them, by id,
-    /// after `after`.
+    /// Returns the number of matching sockets, and the `limit` lowest ids after `after`, unsorted.
     pub(crate) fn list_sockets_page(
         &mut self,
         target: &Target,
@@ -82,7 +81,7 @@ impl ShardState {
         })
     }
 
-    /// The rooms of a namespace on this shard and their sizes.
+    /// Returns the member count of each of a namespace's rooms on this shard.
     pub(crate) fn count_rooms(&mut self, namespace: NamespaceId) -> Vec<(Arc<str>, usize)> {
         self.rooms
             .all()
@@ -91,8 +90,8 @@ impl ShardState {
             .collect()
     }
 
-    /// Does something with the sockets of a target. Returns how many there were, and for each whose
-    /// rooms are not kept yet something that is dropped once they are.
+    /// Applies an action to the matching sockets. Returns their number, and one receiver per record
+    /// write in flight, which closes when the write is done.
     pub(crate) fn apply_action(
         &mut self,
         target: &Target,
@@ -121,7 +120,7 @@ impl ShardState {
         (found.len(), pending_commits)
     }
 
-    /// Ends the sockets of a user that live under one of the sessions.
+    /// Disconnects a user's sockets in the given sessions, and returns their number.
     pub(crate) fn end_sessions(&mut self, user: &str, sessions: &[String]) -> usize {
         let has_ended = |session: &Arc<str>| sessions.iter().any(|ended| **ended == **session);
         let ended = self.socket_keys_where(|_, socket| {
@@ -137,7 +136,7 @@ impl ShardState {
         ended.len()
     }
 
-    /// A session was given another end.
+    /// Updates the expiry of the sockets in a session.
     pub(crate) fn renew_session(&mut self, user: &str, session: &str, expires_ms: u64) {
         for (_, socket) in &mut self.sockets {
             if socket.user.as_deref() == Some(user) && socket.session.as_deref() == Some(session) {
@@ -147,8 +146,8 @@ impl ShardState {
         self.ended_sessions.remove(session);
     }
 
-    /// Some sessions ended, and others were given another end. Whoever their users are: the caller
-    /// knows the sessions.
+    /// Applies `new_expiries`, and disconnects the sockets of `ended` sessions unless they belong
+    /// to the session's new user.
     pub(crate) fn apply_session_changes(
         &mut self,
         ended: &EndedSessionOwners,
@@ -176,14 +175,14 @@ impl ShardState {
         self.ended_sessions.extend(ended);
     }
 
-    /// The sessions that sockets live under.
+    /// Returns the sessions that have sockets on this shard.
     pub(crate) fn live_sessions(&self) -> HashSet<Arc<str>> {
         let sessions = self.sockets.iter();
         let sessions = sessions.filter_map(|(_, socket)| socket.session.clone());
         sessions.collect()
     }
 
-    /// Another connection has taken over a record: the one that held it is closed.
+    /// Closes the connection that owned a recovery record, after another one has taken it over.
     pub(crate) fn close_record_owner(&mut self, owner: RecordOwner) {
         let Some(index) = self.by_record_owner.get(&owner.connection) else {
             return;
@@ -194,20 +193,20 @@ impl ShardState {
         }
     }
 
-    /// What follows in a recoverable room cannot be proved to be all: the members' clients come
-    /// again, and get it or are told.
+    /// Disconnects the members of a recoverable room whose feed may have a gap. They reconnect, and
+    /// either recover or learn that they cannot.
     pub(crate) fn reset_room(&mut self, namespace: NamespaceId, room: &str) {
         let members = self.rooms.members(namespace, room).to_vec();
         let named = self.socket_by_id(namespace, room);
         for index in members.into_iter().chain(named) {
-            // One connection may have several of them.
+            // Closing an earlier member's connection may have removed this socket too.
             if let Some(socket) = self.sockets.get(index as usize) {
                 self.close_after_reset(socket.connection);
             }
         }
     }
 
-    /// The records of a slot have another owner: those that are at home here are written again.
+    /// Rewrites this shard's records in `slot` after the slot's owner has changed.
     pub(crate) fn rewrite_records(&mut self, slot: SlotNo) {
         let is_in = |record: &OwnedRecord| record.slot == slot;
         for key in self.socket_keys_where(|_, socket| socket.record().is_some_and(is_in)) {
@@ -215,7 +214,7 @@ impl ShardState {
         }
     }
 
-    /// Records with rooms of the slot are written again.
+    /// Rewrites the records that have rooms in `slot`.
     pub(crate) fn renew_records(&mut self, slot: SlotNo) {
         let is_in =
             |recovery: &RecoveryState| recovery.has_record() && recovery.has_room_in_slot(slot);
@@ -225,8 +224,8 @@ impl ShardState {
         }
     }
 
-    /// The sockets of a target whose CONNECT is answered: the others are not there yet as far as
-    /// anybody can tell.
+    /// Returns the matching sockets whose CONNECT was answered. The others are not yet visible to
+    /// operators.
     fn connected_sockets(&mut self, target: &Target) -> Vec<SocketKey> {
         let mut found = self.matching_sockets(target);
         found.retain(|key| self.sockets[key.index as usize].connect_buffer.is_none());
@@ -237,7 +236,7 @@ impl ShardState {
         let namespace = target.namespace.as_deref();
         self.socket_keys_where(|index, socket| {
             let in_any = |rooms: &[String]| {
-                // The room of everybody has no name that somebody could say.
+                // Callers cannot target the broadcast room by name.
                 let mut named = rooms.iter().filter(|room| **room != *BROADCAST_ROOM);
                 named.any(|room| {
                     *socket.id == **room || self.rooms.contains(socket.namespace, room, index)

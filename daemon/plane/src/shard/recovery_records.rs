@@ -1,7 +1,7 @@
-//! Recoverable rooms and records of this shard's sockets: what is fed, kept and read again.
+//! Starts feeds, and writes and reads recovery records, for this shard's sockets.
 //!
-//! The control plane asks the owners ([`crate::recovery::desk`]) and answers to `State::kept`; one write of
-//! a socket is under way at a time.
+//! The control plane calls the slot owners through `RecoveryService` and reports back to
+//! `on_record_written`. Each socket has at most one write in flight.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use crate::{
 };
 
 impl ShardState {
-    /// A socket's id is a room of its own, which may be recoverable, too.
+    /// Subscribes a socket to the room named by its id, if that room is recoverable.
     pub(super) fn follow_own_room(&mut self, index: SocketIndex) {
         let socket = &mut self.sockets[index as usize];
         let class = self.plane.handler.class(&socket.namespace_name, &socket.id);
@@ -39,8 +39,8 @@ impl ShardState {
         }
     }
 
-    /// Lets a socket be fed its recoverable rooms and writes the record of its rooms, if it has
-    /// one; or notes that this must be done again.
+    /// Starts a socket's pending feeds and writes its record, if it has one. If a write is in
+    /// flight, schedules another.
     pub(super) fn write_record(&mut self, key: SocketKey) {
         let plane = self.plane.clone();
         let Some(socket) = self.sockets.get_mut(key.index as usize) else {
@@ -80,8 +80,8 @@ impl ShardState {
         };
         let pending_rooms = pending_rooms.into_iter().map(listen).collect();
         let work = async move { plane.recovery.commit_record(draft, pending_rooms).await };
-        // Until its CONNECT is answered a client was promised nothing; its record as it was is left
-        // to wait for it by whoever ends the socket.
+        // Before the CONNECT reply the client was promised nothing, so the job may be dropped.
+        // `end_socket` then releases the old record for a later recovery.
         let only_for = is_connecting.then_some(connection);
         let mailbox = self.plane.shards[self.index].mailbox.clone();
         let job = async move {
@@ -94,7 +94,8 @@ impl ShardState {
         }
     }
 
-    /// Told once no write of a socket's rooms is under way, or the socket is gone; at once if there is none.
+    /// Returns a receiver that closes when the write in flight is done or the socket is gone. The
+    /// inner `None` means that there is no write, and the outer one that there is no socket.
     pub(super) fn write_waiter(&mut self, key: SocketKey) -> Option<Option<oneshot::Receiver<()>>> {
         let recovery = self.socket(key)?.recovery.as_mut();
         let writing = recovery.filter(|recovery| recovery.is_writing());
@@ -105,7 +106,7 @@ impl ShardState {
         }))
     }
 
-    /// The control plane has written a record.
+    /// Handles the result of `write_record`.
     pub(super) fn on_record_written(
         &mut self,
         key: SocketKey,
@@ -132,7 +133,7 @@ impl ShardState {
                 self.start_feeds(key, feeds);
             }
             WriteOutcome::NotCommitted { feeds } if is_new => {
-                // No promise was made yet: the client goes on without one.
+                // The client has no `pid` yet, so it can continue without recovery.
                 if let Some(held) = recovery.record.take() {
                     self.by_record_owner.remove(&held.owner.connection);
                 }
@@ -156,7 +157,8 @@ impl ShardState {
         self.continue_after_write(key, needs_rewrite);
     }
 
-    /// A socket's record is not its own any more: the client is elsewhere, or is told to come again.
+    /// Closes a connection that lost its record, either to another connection or with a dropped
+    /// branch.
     fn on_record_lost(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -168,8 +170,8 @@ impl ShardState {
         }
     }
 
-    /// What follows in a room of a connection cannot be proved to be all. If a record was not kept,
-    /// it may be lost with what was cut off, and it is not waited for what comes of that.
+    /// Closes a connection after one of its rooms was reset. First voids the offsets of sockets
+    /// whose records are not quorum-committed and may be lost with the reset.
     pub(super) fn close_after_reset(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
@@ -180,8 +182,8 @@ impl ShardState {
         self.close(key, Reason::Unavailable);
     }
 
-    /// Voids the offset of a socket whose record was last written where nothing is kept. False if
-    /// it was kept, or there is none.
+    /// Voids a client's offset if its record's last write is not quorum-committed. Returns whether
+    /// that was the case.
     fn void_offset(&mut self, index: SocketIndex) -> bool {
         let Some(socket) = self.sockets.get(index as usize) else {
             return false;
@@ -189,7 +191,8 @@ impl ShardState {
         let Some(event_name) = socket.record().and_then(OwnedRecord::void_offset) else {
             return false;
         };
-        // Whose CONNECT is not answered would take no event, and asks anew with what it had before.
+        // A client that awaits its CONNECT reply ignores events, and retries with its previous
+        // offset.
         if socket.connect_buffer.is_none() {
             let void = EventTemplate::new(&socket.namespace_name, &event_name, &[], &[]);
             let connection = socket.connection;
@@ -198,18 +201,18 @@ impl ShardState {
         true
     }
 
-    /// What waited for a write goes out, or the next write begins.
+    /// Starts the next write if needed, or else releases everything that waited for this one.
     pub(super) fn continue_after_write(&mut self, key: SocketKey, needs_rewrite: bool) {
         if needs_rewrite {
             self.write_record(key);
         }
-        // There may be nothing left to write.
+        // The rewrite may have had nothing to write.
         let Some(socket) = self.socket(key).filter(|socket| !socket.is_writing()) else {
             return;
         };
         let connection = socket.connection;
         if let Some(recovery) = &mut socket.recovery {
-            // Whoever waits is told by the drop.
+            // Dropping the senders wakes the waiters.
             recovery.write_waiters.clear();
             let waiting = std::mem::take(&mut recovery.deferred_frames);
             self.send(connection, &waiting, DropPolicy::Never);
@@ -217,9 +220,9 @@ impl ShardState {
         }
     }
 
-    /// Recoverable rooms of a socket are fed from here on, if it is still in them.
+    /// Records started feeds for the rooms that the socket is still in.
     pub(super) fn start_feeds(&mut self, key: SocketKey, feeds: Vec<(String, RoomFeed)>) {
-        // Cut before the socket was known to be fed; later cuts are told.
+        // A reset before this point was not reported to the socket; later ones are.
         let was_reset = feeds
             .iter()
             .any(|(_, start)| start.listening.is_interrupted());
@@ -235,7 +238,7 @@ impl ShardState {
         }
     }
 
-    /// A record that was taken over for nothing goes back to waiting.
+    /// Releases a record that was taken over for a CONNECT that then failed.
     pub(super) fn abandon_takeover(&mut self, (admission, start): (&Admission, &SocketStart)) {
         if let SocketStart::Returning(returning) = start {
             let (pid, owner) = (returning.pid.clone(), returning.record.record_owner);
@@ -244,7 +247,8 @@ impl ShardState {
         }
     }
 
-    /// A socket with a record is gone: how long the record is kept depends on why.
+    /// Queues the release of a closed socket's record. `reason` determines whether the client can
+    /// still recover.
     pub(super) fn release_record(&mut self, (pid, owner): RecordKey, reason: Reason) {
         if reason != Reason::Replaced {
             let recoverable = reason.is_recoverable();
@@ -262,8 +266,8 @@ impl ShardState {
         }
     }
 
-    /// Hands the records of those who left to the control plane; what it cannot take now follows
-    /// with the next turn.
+    /// Submits the queued record releases to the control plane. If its queue is full, they wait for
+    /// the next turn.
     pub(super) fn submit_record_releases(&mut self) {
         if self.record_releases.is_empty() {
             return;
@@ -280,8 +284,8 @@ impl ShardState {
 }
 
 impl StateCell {
-    /// Reads what a client has missed that comes back; an error says how it comes in as a new one, if nothing
-    /// proves that.
+    /// Reads the events that a returning client missed. If recovery is impossible, the error holds
+    /// its admission as a new client.
     pub(super) async fn read_missed(
         &self,
         key: SocketKey,
@@ -303,7 +307,7 @@ impl StateCell {
         match read {
             ReadOutcome::Recovered(mut missed) => {
                 socket.recovered = true;
-                // An application may put it into rooms before it is in, and those are written.
+                // Unblock writes: the application may join the socket to rooms before approving it.
                 let (needs_rewrite, _) = socket.recovery.as_mut()?.end_write();
                 state.start_feeds(key, std::mem::take(&mut missed.feeds));
                 state.continue_after_write(key, needs_rewrite);

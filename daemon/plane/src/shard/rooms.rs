@@ -1,7 +1,7 @@
-//! PURE: which of this shard's sockets are in which rooms.
+//! PURE: room membership of one shard's sockets.
 //!
-//! A room lives as long as it has members. Joining and leaving are O(1) in the room's size and in
-//! the number of the socket's rooms.
+//! A room exists while it has members. Joining and leaving are O(1), in both the room's size and
+//! the socket's number of rooms.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -9,14 +9,14 @@ use slab::Slab;
 
 use crate::event::NamespaceId;
 
-/// A socket's place in the shard.
+/// A socket's index in its shard's slab.
 pub type SocketIndex = u32;
 
-/// Rooms that one socket can be in.
+/// Maximum number of rooms that one socket can be in.
 pub const MAX_ROOMS_PER_SOCKET: usize = 200_000;
 
-/// So many of a socket's memberships are searched linearly. Most sockets have no more, and need no
-/// memory for an index.
+/// Number of a socket's memberships that are searched linearly. Most sockets have no more, and so
+/// need no index.
 const MAX_UNINDEXED_MEMBERSHIPS: usize = 16;
 
 #[derive(Debug)]
@@ -30,31 +30,31 @@ struct Room {
 #[derive(Clone, Copy, Debug)]
 struct Membership {
     room: u32,
-    /// Where the socket stands in the room's members.
+    /// The socket's index in the room's `members`.
     position: u32,
 }
 
-/// What a join changed.
+/// The result of a join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinOutcome {
-    /// The socket was a member already.
+    /// The socket was already a member.
     AlreadyMember,
-    /// The socket is in [`MAX_ROOMS_PER_SOCKET`] other rooms, and has not joined.
+    /// The socket is in [`MAX_ROOMS_PER_SOCKET`] other rooms, and did not join.
     TooManyRooms,
-    /// The socket is new; the room had other members.
+    /// The socket joined a room that had other members.
     Added,
     /// The socket is the room's first member on this shard.
     FirstMember,
 }
 
-/// What a leave changed.
+/// The result of a leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaveOutcome {
-    /// The socket was no member.
+    /// The socket was not a member.
     NotMember,
-    /// Others remain.
+    /// The socket left, and other members remain.
     Removed,
-    /// The room is empty on this shard and gone.
+    /// The socket was the last member on this shard, and the room was removed.
     LastMember,
 }
 
@@ -64,12 +64,12 @@ pub struct Rooms {
     rooms: Slab<Room>,
     by_name: HashMap<NamespaceId, HashMap<Arc<str>, u32>>,
     memberships: Vec<Vec<Membership>>,
-    /// Where a room stands in a socket's memberships, from [`UNINDEXED`] on.
+    /// Index of a room in a socket's memberships, for entries beyond `MAX_UNINDEXED_MEMBERSHIPS`.
     membership_index: HashMap<(SocketIndex, u32), usize>,
 }
 
 impl Rooms {
-    /// Puts a socket into a room.
+    /// Adds a socket to a room.
     pub fn join(
         &mut self,
         namespace: NamespaceId,
@@ -105,7 +105,7 @@ impl Rooms {
         }
     }
 
-    /// Takes a socket out of a room.
+    /// Removes a socket from a room.
     pub fn leave(
         &mut self,
         namespace: NamespaceId,
@@ -136,7 +136,7 @@ impl Rooms {
         }
     }
 
-    /// Takes a socket out of all its rooms; returns those that are gone with it.
+    /// Removes a socket from all its rooms, and returns those that became empty.
     pub fn leave_all(&mut self, socket: SocketIndex) -> Vec<(NamespaceId, Arc<str>)> {
         let Some(socket_rooms) = self.memberships.get_mut(socket as usize) else {
             return Vec::new();
@@ -155,7 +155,7 @@ impl Rooms {
         gone
     }
 
-    /// The members of a room, in no order.
+    /// Returns the members of a room, in no particular order.
     pub fn members(&self, namespace: NamespaceId, name: &str) -> &[SocketIndex] {
         match self.find(namespace, name) {
             Some(index) => &self.rooms[index as usize].members,
@@ -163,13 +163,13 @@ impl Rooms {
         }
     }
 
-    /// Whether a socket is in a room.
+    /// Returns whether a socket is in a room.
     pub fn contains(&self, namespace: NamespaceId, name: &str, socket: SocketIndex) -> bool {
         let room = self.find(namespace, name);
         room.is_some_and(|room| self.membership_slot(socket, room).is_some())
     }
 
-    /// The names of a socket's rooms, in the order of joining as far as leaves allow.
+    /// Iterates over a socket's room names, in join order unless it has left some.
     pub fn of(&self, socket: SocketIndex) -> impl Iterator<Item = &Arc<str>> {
         self.memberships
             .get(socket as usize)
@@ -178,14 +178,14 @@ impl Rooms {
             .map(|membership| &self.rooms[membership.room as usize].name)
     }
 
-    /// Every room: namespace, name, number of members.
+    /// Iterates over the namespace, name and member count of every room.
     pub fn all(&self) -> impl Iterator<Item = (NamespaceId, &Arc<str>, usize)> {
         self.rooms
             .iter()
             .map(|(_, room)| (room.namespace, &room.name, room.members.len()))
     }
 
-    /// Where a room stands in a socket's memberships.
+    /// Returns the index of `room` in a socket's memberships.
     fn membership_slot(&self, socket: SocketIndex, room: u32) -> Option<usize> {
         let socket_rooms = self.memberships.get(socket as usize)?;
         let mut first = socket_rooms.iter().take(MAX_UNINDEXED_MEMBERSHIPS);
@@ -212,7 +212,7 @@ impl Rooms {
         index
     }
 
-    /// Removes the member at a position; true if the room is gone with it.
+    /// Removes a member from its room. Returns `true` if that emptied and removed the room.
     fn remove_member(&mut self, membership: Membership) -> bool {
         let room = &mut self.rooms[membership.room as usize];
         room.members.swap_remove(membership.position as usize);
@@ -276,7 +276,7 @@ mod tests {
         assert!(rooms.leave_all(99).is_empty());
     }
 
-    /// A search through the socket's rooms at each step would take hours.
+    /// Would take hours if each operation searched the socket's rooms linearly.
     #[test]
     fn a_socket_joins_and_leaves_rooms_up_to_its_limit() {
         let mut rooms = Rooms::default();
@@ -297,7 +297,7 @@ mod tests {
     }
 
     proptest! {
-        /// The same as a plain map of sets, whatever the order of joins and leaves.
+        /// Compares against a map of sets, for any sequence of joins and leaves.
         #[test]
         fn matches_reference_model(steps in proptest::collection::vec(
             (0u8..3, 0u32..6, any::<u8>().prop_map_room()), 0..200))

@@ -1,9 +1,9 @@
-//! Work whose outcome a client must see before what happens to its rooms meanwhile: the snapshot
-//! that a subscription is answered with.
+//! Buffers emits while a subscription's snapshot is read, so that the client sees the snapshot
+//! first.
 //!
-//! The work begins once its socket is in the rooms, the peers know of that, and its record is kept:
-//! whatever happens to a room after the work has begun is an emit that reaches the socket. Such
-//! emits are held back here until the effects of the work are carried out.
+//! The read starts once the socket is in the rooms, peers know of that, and its record is
+//! committed. Every later change then reaches the socket as an emit, which is buffered here until
+//! the snapshot's effects are applied.
 
 use std::{collections::HashSet, panic::AssertUnwindSafe, sync::Arc};
 
@@ -20,42 +20,42 @@ use crate::{
     protocol::{frame::total_ws_len, reason::Reason},
 };
 
-/// The work of one socket that is not done.
+/// A socket's pending snapshots and the emits buffered for them.
 #[derive(Default)]
 pub(super) struct SnapshotBuffer {
     snapshots: Vec<PendingSnapshot>,
-    /// What is held back, in order.
+    /// Buffered emits, in order.
     emits: Vec<Arc<Emit>>,
     bytes: usize,
 }
 
 struct PendingSnapshot {
     snapshot_id: u64,
-    /// What reaches the socket through these waits for it.
+    /// Rooms whose emits wait for this snapshot.
     rooms: Vec<Arc<str>>,
-    /// Taken when it begins.
+    /// The future that reads the snapshot; taken when it starts.
     work: Option<BoxFuture<Vec<Effect>>>,
-    /// Whether the peers know of the joins before it.
+    /// Whether peers have acknowledged the preceding joins.
     passed_barrier: bool,
 }
 
 impl SnapshotBuffer {
-    /// Whether an emit must wait. A recoverable one always does: the cursor of a slot must not pass
-    /// one that waits, and a slot has many rooms.
+    /// Returns whether an emit must be buffered. Recoverable ones always are, because rooms share
+    /// slots and the cursor must not pass a buffered event.
     pub(super) fn must_buffer(&self, emit: &Emit) -> bool {
         let is_of = |room| self.snapshots.iter().any(|work| work.rooms.contains(room));
         matches!(emit.delivery, Delivery::Recoverable { .. }) || emit.rooms.iter().any(is_of)
     }
 
-    /// Holds an emit back; returns the bytes of all that are.
+    /// Buffers an emit and returns the buffer's size in bytes.
     pub(super) fn push(&mut self, emit: Arc<Emit>) -> usize {
         self.bytes += total_ws_len(emit.body.plain_frames());
         self.emits.push(emit);
         self.bytes
     }
 
-    /// Work is done: what needs to wait no longer, in order. Of a conflated room only the newest
-    /// value is left.
+    /// Completes a snapshot and returns the emits that no longer wait, in order. Only the newest
+    /// value of each conflated room remains.
     fn complete(&mut self, snapshot_id: u64) -> Vec<Arc<Emit>> {
         self.snapshots
             .retain(|work| work.snapshot_id != snapshot_id);
@@ -73,7 +73,7 @@ impl SnapshotBuffer {
     }
 }
 
-/// Leaves out the values that a later one replaces.
+/// Drops conflated values that a later one supersedes.
 fn newest_values(emits: Vec<Arc<Emit>>) -> Vec<Arc<Emit>> {
     let mut seen = HashSet::new();
     let mut newest: Vec<_> = emits.into_iter().rev().collect();
@@ -86,8 +86,8 @@ fn newest_values(emits: Vec<Arc<Emit>>) -> Vec<Arc<Emit>> {
 }
 
 impl ShardState {
-    /// Work begins as soon as an acknowledgement could go out; what comes through `rooms` is held
-    /// back from here on.
+    /// Starts buffering emits to `rooms`, and runs `work` as soon as the preceding joins could be
+    /// acknowledged.
     pub(super) fn schedule_snapshot(
         &mut self,
         key: SocketKey,
@@ -99,7 +99,8 @@ impl ShardState {
             .iter()
             .find_map(|room| self.presence_entry(key.index, room));
         if let Some((_, socket)) = presence {
-            // Who is there is said to the socket itself, between those who come and go.
+            // The presence user list goes to the socket's own room, and must stay in order with
+            // joins and leaves.
             let socket = socket.clone();
             rooms.push(socket);
         }
@@ -116,7 +117,8 @@ impl ShardState {
         self.run_after_barrier(key, BarrierAction::StartSnapshot(snapshot_id));
     }
 
-    /// The peers know of the rooms that work is about.
+    /// Marks a snapshot as past the interest barrier, and starts it unless a record write is in
+    /// flight.
     pub(super) fn on_snapshot_barrier_passed(&mut self, key: SocketKey, snapshot_id: u64) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -133,7 +135,8 @@ impl ShardState {
         }
     }
 
-    /// Begins what was waited for: the socket is fed, and its record is kept.
+    /// Starts the snapshots that have passed the barrier. Call only when no record write is in
+    /// flight.
     pub(super) fn start_ready_snapshots(&mut self, key: SocketKey) {
         let Some(socket) = self.socket(key) else {
             return;
@@ -150,7 +153,7 @@ impl ShardState {
         for (snapshot_id, work) in due {
             let mailbox = self.plane.shards[self.index].mailbox.clone();
             let done = async move {
-                // Nobody else would ever let go of what is held back.
+                // Catch panics, or the buffered emits would never be released.
                 let outcome = AssertUnwindSafe(work).catch_unwind().await;
                 let effects = outcome.unwrap_or_else(|_| vec![Effect::Disconnect { close: true }]);
                 let finished = Some(snapshot_id);
@@ -167,7 +170,7 @@ impl ShardState {
         }
     }
 
-    /// Work is done: its effects come first, then what was held back for it.
+    /// Applies a snapshot's effects, then delivers the emits that were buffered for it.
     pub(super) fn finish_snapshot(
         &mut self,
         key: SocketKey,
@@ -192,7 +195,7 @@ impl ShardState {
             };
             let id = socket.id.clone();
             let rooms = &self.rooms;
-            // It may have left them meanwhile.
+            // The socket may have left the room meanwhile.
             let is_in = |room: &Arc<str>| *room == id || rooms.contains(namespace, room, key.index);
             if emit.rooms.iter().any(is_in) {
                 self.deliver_to(key.index, &emit);

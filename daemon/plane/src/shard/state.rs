@@ -1,8 +1,10 @@
-//! What one shard owns: its connections, their sockets, its part of every room. One thread
-//! has it at a time, as a rule the shard's (`loan`); nothing in it is locked.
+//! The state that one shard owns: connections, sockets and room memberships.
 //!
-//! **Invariant:** a connection ends in `State::close` and a socket in `State::end_socket`, both in
-//! `ending`; nothing else removes them.
+//! It needs no locks, because only one thread has it at a time: the shard's own, or an emitter's
+//! during `inline_delivery`.
+//!
+//! **Invariant:** only `ShardState::close` removes a connection, and only `ShardState::end_socket`
+//! removes a socket.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -51,15 +53,16 @@ use crate::{
     },
 };
 
-/// Bytes of events held back for a socket until its CONNECT is answered.
+/// Maximum bytes of events buffered for a socket during its CONNECT or a snapshot.
 pub(super) const MAX_BUFFERED_BYTES: usize = 4 << 20;
 
-/// Longer than any admission takes from the look at the session to the socket.
+/// How long an ended session is remembered; longer than any admission takes after its session
+/// lookup.
 const ENDED_SESSION_TTL: std::time::Duration = std::time::Duration::from_secs(60);
 
-/// A client in one namespace.
+/// A client's membership of one namespace.
 pub(crate) struct Socket {
-    /// Tells it from earlier users of its index.
+    /// Distinguishes this socket from earlier ones at the same slab index.
     pub(super) generation: u32,
     pub(super) id: Arc<str>,
     pub(super) namespace: NamespaceId,
@@ -69,65 +72,65 @@ pub(crate) struct Socket {
     pub(super) session: Option<Arc<str>>,
     pub(super) expires_ms: Option<u64>,
     pub(super) recovered: bool,
-    /// Present if it is in recoverable rooms, or if the client was given a `pid`.
+    /// Present if the socket has a `pid` or is in recoverable rooms.
     pub(super) recovery: Option<Box<RecoveryState>>,
-    /// The latest of its joins that the peers are told of; 0 if there are no peers.
+    /// Highest interest sequence number among the socket's joins; 0 without a cluster.
     pub(super) interest_seq: u64,
-    /// Emits that arrive before CONNECT is answered.
+    /// Present until the CONNECT is answered; buffers emits that arrive before that.
     pub(super) connect_buffer: Option<ConnectBuffer>,
-    /// Work whose effects are to come before what its rooms are sent, and what is held back for it.
+    /// Present while snapshots are pending.
     pub(super) snapshot_buffer: Option<Box<SnapshotBuffer>>,
-    /// Emits that wait for this client's acknowledgement, by packet id.
+    /// Emits that await this client's acknowledgement, by packet id.
     pub(super) acks: HashMap<u64, Arc<AckRequest>>,
-    /// Its CONNECT payload, if the handler keeps it.
+    /// The CONNECT payload, if the handler retains it.
     pub(super) auth: Option<Box<RawValue>>,
-    /// Whether it was let in.
+    /// Progress of the socket's admission.
     pub(super) phase: ConnectPhase,
-    /// Present if a backend decides over it.
+    /// Present in a linked namespace.
     pub(super) linked: Option<Box<LinkedSocket>>,
 }
 
 impl Socket {
-    /// The client's record, if it was given a `pid`.
+    /// Returns the socket's recovery record, if it has a `pid`.
     pub(super) fn record(&self) -> Option<&OwnedRecord> {
         self.recovery.as_ref()?.record.as_ref()
     }
 
-    /// Whether it was: then events carry what it is to return.
+    /// Returns whether the socket has a `pid`, so that its events carry a cursor.
     pub(super) fn has_record(&self) -> bool {
         self.record().is_some()
     }
 
-    /// Whether it was let in and waits for the answer to its CONNECT.
+    /// Returns whether the socket is approved but its CONNECT is not answered yet.
     pub(super) fn awaits_connect_reply(&self) -> bool {
         self.connect_buffer.is_some() && self.phase.is_admitted()
     }
 
-    /// Whether its rooms or its record are being seen to.
+    /// Returns whether a record write or a replay read is in flight.
     pub(super) fn is_writing(&self) -> bool {
         let recovery = self.recovery.as_ref();
         recovery.is_some_and(|recovery| recovery.is_writing())
     }
 }
 
-/// What is held back for a socket, in order.
+/// Output buffered for a socket until its CONNECT is answered, in order.
 #[derive(Default)]
 pub(super) struct ConnectBuffer {
     pub(super) items: Vec<BufferedItem>,
     pub(super) bytes: usize,
-    /// The backend's DISCONNECT, which comes behind all that.
+    /// A DISCONNECT from the linked server, to be sent after `items`.
     pub(super) disconnect: Option<Frame>,
 }
 
-/// One thing that is held back.
+/// An entry of a `ConnectBuffer`.
 pub(super) enum BufferedItem {
-    /// To one of its rooms.
+    /// An emit to one of the socket's rooms.
     Emit(Arc<Emit>),
-    /// From its backend, to it alone.
+    /// A packet that the linked server sent directly to the socket.
     Frames(Vec<Frame>),
 }
 
-/// What a polling connection that the server closed is still to be told, by one poll after the other.
+/// The responses that a closed polling connection can still fetch, one per poll.
 pub(super) struct FinalResponses {
     pub(super) responses: VecDeque<PollResponse>,
     pub(super) expires_at: Instant,
@@ -136,19 +139,19 @@ pub(super) struct FinalResponses {
 /// Everything a shard owns.
 pub struct ShardState {
     pub(crate) plane: Arc<DataPlane>,
-    /// This shard's number.
+    /// This shard's index.
     pub(crate) index: usize,
-    /// Its figures, for others.
+    /// Metrics that the rest of the node can read.
     pub metrics: Arc<ShardMetrics>,
-    /// Figures since the start; published to `load` at the end of each turn.
+    /// Counters since startup; published to `metrics` at the end of each turn.
     pub(super) counters: LocalCounters,
     pub(super) connections: Slab<Connection>,
     pub(super) by_sid: HashMap<Arc<str>, ConnectionKey>,
-    /// Connections that have a backend, or wait for one, as it knows them.
+    /// Connections that have or await a linked server, by their number on the link.
     pub(super) by_client_number: HashMap<ClientNumber, ConnectionKey>,
     pub(super) sockets: Slab<Socket>,
     pub(super) by_id: HashMap<Arc<str>, SocketIndex>,
-    /// Sockets whose client has a record, by the record's name for the connection.
+    /// Sockets that own a recovery record, by the owner's connection number.
     pub(super) by_record_owner: HashMap<u64, SocketIndex>,
     pub(super) rooms: Rooms,
     /// Number of joins refused at a socket's room limit; logged at each power of two.
@@ -156,52 +159,53 @@ pub struct ShardState {
     pub(super) conflator: Conflator<Arc<Emit>>,
     pub(super) copies: CopyTracker,
     pub(super) timers: Timers,
-    /// Connections with something to write.
+    /// Connections with output to flush.
     pub(super) dirty: Vec<ConnectionKey>,
-    /// Since when emits of this turn are on their way, of those that the next flush writes.
+    /// Start times of the emits that the next flush writes, for the latency metric.
     pub(super) unflushed_emit_times: Vec<Instant>,
-    /// Whether a flush is under way, between two of its slices.
+    /// Whether a flush is in progress and has yielded between slices.
     pub(super) flushing: bool,
-    /// Deliveries when the last flush began.
+    /// The delivery count when the last flush began.
     pub(super) deliveries_at_flush: u64,
-    /// Marks of sockets that an emit has reached already; equal to `mark` means reached.
+    /// Per-socket marks for deduplicating recipients. A socket is already selected if its entry
+    /// equals `mark`.
     pub(super) marks: Vec<u32>,
     pub(super) mark: u32,
-    /// The sockets of the emit being delivered; kept for its capacity.
+    /// Scratch buffer for an emit's recipients.
     pub(super) targets: Vec<SocketIndex>,
-    /// Sockets whose rooms the peers do not know of yet, in the order of their joins.
+    /// Sockets waiting at the interest barrier, in join order.
     pub(super) barrier_waiters: VecDeque<BarrierWaiter>,
-    /// Work that the control plane has no room for yet.
+    /// Jobs that wait for space in the control plane's queue.
     pub(super) job_backlog: VecDeque<QueuedJob>,
-    /// What WebSockets are read with.
+    /// Pool of WebSocket decoders.
     pub(super) readers: DecoderPool,
-    /// Emits of this turn that may be joined with the next one.
+    /// Emits of this turn that may be coalesced with the next one.
     pub(super) emit_batch: EmitBatch,
     generation: u32,
     pub(super) final_responses: HashMap<Arc<str>, FinalResponses>,
-    /// Sessions that ended a short while ago, with whom they belong to now: a client that was being let
-    /// in meanwhile must not come in under one, unless it is that user.
+    /// Recently ended sessions, each with its end time and new user, if any. A client whose
+    /// admission was in flight may use one only if it is that user.
     pub(super) ended_sessions: HashMap<String, (Instant, Option<String>)>,
-    /// Present while somebody looks by the admin UI.
+    /// Present while an Admin UI is connected.
     pub(super) admin_watch: Option<Box<AdminWatch>>,
-    /// Records of sockets that are gone, for the control plane.
+    /// Records of closed sockets, to be released by the control plane.
     pub(super) record_releases: Vec<RecordRelease>,
-    /// WebSockets that are closed and still have something to say.
+    /// WebSockets in their closing handshake.
     pub(super) closing_websockets: ClosingWebSockets,
-    /// Notified when something became dirty outside a turn.
+    /// Wakes the loop when work appears outside a turn.
     pub(super) wake: Arc<tokio::sync::Notify>,
-    /// Whether a task of the shard is at work, which writes what it leads to itself.
+    /// Whether `step` is running, which flushes its own output.
     pub(super) in_step: bool,
-    /// Whether the loop holds commands that it has not carried out.
+    /// Whether the loop has dequeued commands that it has not run yet.
     pub(super) holds_commands: bool,
-    /// Whether the shard's thread sleeps, and others may work with this.
+    /// Whether the shard's thread is parked, so that another thread may be using this state.
     pub(super) is_parked: bool,
-    /// Until when the loop sleeps, if nobody wakes it.
+    /// The time at which the loop wakes by itself.
     pub(super) sleeps_until: Instant,
 }
 
 impl ShardState {
-    /// On the shard's thread, within its runtime.
+    /// Creates the state. Must be called on the shard's thread, inside its runtime.
     pub(super) fn new(
         plane: Arc<DataPlane>,
         index: usize,
@@ -249,14 +253,14 @@ impl ShardState {
         }
     }
 
-    /// Whether commands wait that have come before whatever is done now.
+    /// Returns whether earlier commands are still waiting to run.
     pub(crate) fn has_commands(&self) -> bool {
         let mailbox = &self.plane.shards[self.index].mailbox;
         self.holds_commands || mailbox.capacity() < mailbox.max_capacity()
     }
 
-    /// Lets a task of the shard do something, and writes at once what that leads to. The loop is woken only if
-    /// there is something left for it.
+    /// Runs `act` outside the loop and flushes its output at once. Wakes the loop only if work
+    /// remains.
     pub fn step<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
         self.in_step = true;
         let done = act(self);
@@ -273,7 +277,7 @@ impl ShardState {
         done
     }
 
-    /// Opens a connection; its handshake packet waits in the outbox, behind `preface`.
+    /// Opens a connection, and queues `preface` followed by the handshake packet.
     pub fn open(
         &mut self,
         transport: Transport,
@@ -339,11 +343,11 @@ impl ShardState {
         key
     }
 
-    /// How much may wait for one client now.
+    /// Returns the current limits for one client's outbox.
     pub(super) fn outbox_limits(&self) -> OutboxLimits {
-        /// Of what a client may keep waiting for long, while it reads.
+        /// The hard limit as a multiple of the soft limit.
         const HARD_LIMIT_FACTOR: usize = 8;
-        /// Bytes that wait on the whole shard: beyond it nobody has more than the limit.
+        /// Total bytes in the shard's outboxes above which the hard limit drops to the soft limit.
         const SHARD_OUTBOX_BUDGET_BYTES: usize = 256 << 20;
         let soft = self.plane.settings.max_outbox_bytes;
         let factor = if self.counters.outbox_bytes < SHARD_OUTBOX_BUDGET_BYTES {
@@ -357,30 +361,30 @@ impl ShardState {
         }
     }
 
-    /// The connection of a key, if it is still that one.
+    /// Returns the connection for `key`, unless it has closed.
     pub(super) fn connection(&mut self, key: ConnectionKey) -> Option<&mut Connection> {
         connection_of(&mut self.connections, key)
     }
 
-    /// The socket of a key, if it is still that one.
+    /// Returns the socket for `key`, unless it has been removed.
     pub(super) fn socket(&mut self, key: SocketKey) -> Option<&mut Socket> {
         let socket = self.sockets.get_mut(key.index as usize)?;
         (socket.generation == key.generation).then_some(socket)
     }
 
-    /// What a socket has of recoverable rooms, if it is still that one.
+    /// Returns a socket's recovery state, if the socket exists and has any.
     pub(super) fn recovery_state(&mut self, key: SocketKey) -> Option<&mut RecoveryState> {
         self.socket(key)?.recovery.as_deref_mut()
     }
 
-    /// The sockets of a connection.
+    /// Iterates over the sockets of a connection.
     pub(super) fn sockets_of(&self, key: ConnectionKey) -> impl Iterator<Item = &Socket> {
         let connection = self.connections.get(key as u32 as usize);
         let sockets = connection.into_iter().flat_map(|it| &it.sockets);
         sockets.filter_map(|(_, index)| self.sockets.get(*index as usize))
     }
 
-    /// The keys of the sockets that are wanted.
+    /// Returns the keys of the sockets that match `predicate`.
     pub(super) fn socket_keys_where(
         &self,
         predicate: impl Fn(SocketIndex, &Socket) -> bool,
@@ -391,7 +395,7 @@ impl ShardState {
         predicate.map(|(index, _)| self.socket_key(index)).collect()
     }
 
-    /// The key of a socket that exists.
+    /// Returns the key of an existing socket.
     pub(super) fn socket_key(&self, index: SocketIndex) -> SocketKey {
         SocketKey {
             index,
@@ -399,13 +403,14 @@ impl ShardState {
         }
     }
 
-    /// A number for a new socket.
+    /// Returns a new generation number, also used as an id for WebSockets and snapshots.
     pub(super) fn next_generation(&mut self) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         self.generation
     }
 
-    /// All connections, in a random order: those who came together shall not leave together.
+    /// Returns all connection keys in random order, so that clients that connected together are not
+    /// drained together.
     pub(super) fn connection_keys(&self) -> Vec<ConnectionKey> {
         let mut keys: Vec<(&Arc<str>, ConnectionKey)> =
             self.by_sid.iter().map(|(sid, key)| (sid, *key)).collect();
@@ -413,19 +418,19 @@ impl ShardState {
         keys.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Whether a client is changing over to WebSocket: it polls no more, and waits for nothing else.
+    /// Returns whether a client is upgrading to WebSocket and has stopped polling.
     pub(super) fn is_upgrading(&mut self, key: ConnectionKey) -> bool {
         self.connection(key)
             .is_some_and(|connection| connection.machine.is_upgrading())
     }
 
-    /// Whether any client is.
+    /// Returns whether any client is upgrading.
     pub(super) fn has_upgrades(&self) -> bool {
         let mut connections = self.connections.iter();
         connections.any(|(_, connection)| connection.machine.is_upgrading())
     }
 
-    /// Sets a connection's timer to its machine's next deadline.
+    /// Sets a connection's timer to its state machine's next deadline.
     pub(super) fn rearm(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
@@ -435,7 +440,7 @@ impl ShardState {
         self.timers.rearm(TimerKey::Connection(key), from, to);
     }
 
-    /// Does what is due; returns when the next is.
+    /// Handles all expired timers, and returns the next deadline.
     pub(super) fn tick(&mut self, now: Instant) -> Option<Instant> {
         while let Some(due) = self.timers.pop(now) {
             match due {
@@ -463,7 +468,7 @@ impl ShardState {
         self.rearm(key);
     }
 
-    /// Whether the loop's turn at a sweep could find anything. If not, it sleeps until somebody wakes it.
+    /// Returns whether `sweep` could have work. If not, the loop sleeps until it is woken.
     pub(super) fn needs_sweep(&self) -> bool {
         !self.connections.is_empty()
             || !self.final_responses.is_empty()
@@ -471,7 +476,8 @@ impl ShardState {
             || !self.record_releases.is_empty()
     }
 
-    /// Chores of once a second: expired sessions, polls that nobody fetched.
+    /// Housekeeping, once a second: expires sessions, final responses and waits for servers, and
+    /// closes slow readers.
     pub(super) fn sweep(&mut self, now: Instant, now_ms: u64) {
         self.final_responses
             .retain(|_, pending| pending.expires_at > now);
@@ -495,7 +501,7 @@ impl ShardState {
         }
     }
 
-    /// Puts a socket into a room.
+    /// Adds a socket to a room. Returns `false` if it was already a member or is in too many rooms.
     pub(super) fn join(&mut self, index: SocketIndex, room: &Arc<str>) -> bool {
         let socket = &self.sockets[index as usize];
         let (namespace, name) = (socket.namespace, &socket.namespace_name);
@@ -537,7 +543,8 @@ impl ShardState {
         }
         if class == RoomClass::Recoverable {
             let socket = &mut self.sockets[index as usize];
-            // What is emitted next is for it, too, though its record may be being written.
+            // Subscribe now, even during a record write, so that the socket gets the very next
+            // emit.
             let is_due = socket.phase.is_known_to_app();
             let joining = is_due.then(|| plane.recovery.listen(&socket.namespace_name, room));
             let recovery = socket.recovery.get_or_insert_default();
@@ -545,7 +552,8 @@ impl ShardState {
         }
         let plane = &self.plane;
         if plane.peers.cluster().is_some() {
-            // The room's first member may be about to be announced itself.
+            // Wait for the room's announcement even if another socket caused it; it may still be
+            // unacknowledged.
             let interest_seq = plane.room_index.registry.interest_seq(namespace, room);
             self.required_interest_seq(index, interest_seq);
         }
@@ -556,7 +564,7 @@ impl ShardState {
         true
     }
 
-    /// A socket's user in a room whose members are told who is there.
+    /// Returns a socket's presence key and id, if it has a user and the room has presence enabled.
     pub(super) fn presence_entry(
         &self,
         index: SocketIndex,
@@ -573,7 +581,7 @@ impl ShardState {
         has_presence.then(|| (room_user(), &socket.id))
     }
 
-    /// Takes a socket out of a room.
+    /// Removes a socket from a room. Returns `false` if it was not a member.
     pub(super) fn leave(&mut self, index: SocketIndex, room: &str) -> bool {
         let namespace = self.sockets[index as usize].namespace;
         match self.rooms.leave(namespace, room, index) {
@@ -604,7 +612,7 @@ impl ShardState {
         }
     }
 
-    /// Calls `look` with what can be known of a socket.
+    /// Calls `inspect` with a view of a socket, if it exists.
     pub(super) fn with_view<T>(
         &self,
         index: SocketIndex,
@@ -625,7 +633,7 @@ impl ShardState {
         }))
     }
 
-    /// Carries out what a connection's machine decided.
+    /// Performs the actions that a connection's state machine returned.
     pub(super) fn apply_machine_actions(&mut self, key: ConnectionKey, actions: Vec<Action>) {
         for action in actions {
             match action {
@@ -645,7 +653,7 @@ impl ShardState {
     }
 }
 
-/// The connection of a key, if it is still that one; leaves the rest of the state free.
+/// Like `ShardState::connection`, but borrows only the slab.
 pub(super) fn connection_of(
     connections: &mut Slab<Connection>,
     key: ConnectionKey,
@@ -656,7 +664,7 @@ pub(super) fn connection_of(
         .filter(|connection| connection.generation == generation)
 }
 
-/// The key of a connection in a slot.
+/// Packs a slab index and a generation into a connection key.
 fn connection_key(slot: usize, generation: u32) -> ConnectionKey {
     u64::from(generation) << 32 | slot as u64
 }

@@ -1,4 +1,4 @@
-//! What a shard owns, as the tasks of its thread have it.
+//! Shares a shard's state among the tasks on its thread.
 
 use std::{
     cell::{Ref, RefCell, RefMut},
@@ -7,41 +7,41 @@ use std::{
 
 use super::state::ShardState;
 
-/// Empty only while the thread sleeps, and so no task of it runs.
+/// Empty only while the thread is parked, when none of its tasks run.
 type StateSlot = RefCell<Option<Box<ShardState>>>;
 
 const STATE_MISSING_MESSAGE: &str = "a shard takes its state back before its tasks run";
 
 thread_local! {
-    /// That of the shard whose thread this is.
+    /// The state of the shard that runs on this thread.
     static CURRENT_STATE: RefCell<Weak<StateSlot>> = const { RefCell::new(Weak::new()) };
 }
 
-/// A shard's state on its own thread. No borrow outlives a poll.
+/// A cloneable, single-threaded handle to a shard's state. Never hold a borrow across an await.
 #[derive(Clone)]
 pub struct StateCell(Rc<StateSlot>);
 
 impl StateCell {
-    /// Makes this thread the home of a state.
+    /// Wraps `state` and registers it as the current thread's.
     pub(super) fn new(state: ShardState) -> Self {
         let slot = Rc::new(RefCell::new(Some(Box::new(state))));
         CURRENT_STATE.set(Rc::downgrade(&slot));
         Self(slot)
     }
 
-    /// That of this thread, if it is a shard's.
+    /// Returns the current thread's state, if it is a shard's thread.
     pub(super) fn current() -> Option<Self> {
         CURRENT_STATE.with_borrow(Weak::upgrade).map(Self)
     }
 
-    /// To look at.
+    /// Borrows the state immutably.
     pub fn borrow(&self) -> Ref<'_, ShardState> {
         Ref::map(self.0.borrow(), |state| {
             state.as_deref().expect(STATE_MISSING_MESSAGE)
         })
     }
 
-    /// To work with.
+    /// Borrows the state mutably.
     pub fn borrow_mut(&self) -> RefMut<'_, ShardState> {
         let slot = self.0.borrow_mut();
         RefMut::map(slot, |state| {
@@ -49,14 +49,15 @@ impl StateCell {
         })
     }
 
-    /// Leaves another in its place, or none.
+    /// Swaps the state in or out, as the thread unparks or parks.
     pub(super) fn replace(&self, state: Option<Box<ShardState>>) -> Option<Box<ShardState>> {
         self.0.replace(state)
     }
 }
 
 impl ShardState {
-    /// This, for a task of the shard's own; none at its end, and for a thread that it is lent to.
+    /// Returns a handle for spawning a task on this shard. Returns `None` during shutdown or an
+    /// inline delivery.
     pub(crate) fn state_cell(&self) -> Option<StateCell> {
         StateCell::current().filter(|_| !self.is_parked)
     }

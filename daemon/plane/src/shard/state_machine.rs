@@ -1,6 +1,6 @@
-//! PURE: one connection's protocol state, Engine.IO below and Socket.IO above.
+//! PURE: the Engine.IO and Socket.IO state machine of one connection.
 //!
-//! Packets and the time go in, actions come out; the shard carries them out. Sources:
+//! It takes packets and the current time, and returns actions for the shard to perform. Sources:
 //! Engine.IO protocol 4 and Socket.IO protocol 5.
 
 use std::time::{Duration, Instant};
@@ -18,69 +18,69 @@ pub use crate::protocol::{
     reason::{Reason, Transport},
 };
 
-/// The timers of every connection, from the configuration.
+/// Configured intervals and timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// From a pong to the next ping.
+    /// Time from a pong to the next ping.
     pub ping_interval: Duration,
-    /// From a ping to the latest pong.
+    /// Time allowed for a pong after a ping.
     pub ping_timeout: Duration,
-    /// From the opening of a probe to its upgrade.
+    /// Time allowed from opening a probe to completing the upgrade.
     pub upgrade_timeout: Duration,
-    /// From the handshake to the first namespace.
+    /// Time allowed from the handshake to the first CONNECT.
     pub connect_timeout: Duration,
 }
 
-/// Which way a packet came.
+/// The stream on which a packet arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PacketSource {
-    /// The connection's transport.
+    /// The connection's current transport.
     Transport,
-    /// A WebSocket that wants to become the transport.
+    /// A WebSocket that is probing for an upgrade.
     Probe,
 }
 
-/// What the shard shall do.
+/// An action for the shard to perform.
 #[derive(Debug)]
 pub(crate) enum Action {
-    /// Ask the client whether it is there.
+    /// Send a heartbeat ping.
     Ping,
-    /// Write a packet on the probing WebSocket.
+    /// Send a packet on the probing WebSocket.
     SendProbe(Frame),
-    /// Answer a waiting poll now, so that the client can move.
+    /// Answer a pending poll now, so that the client can upgrade.
     ReleasePoll,
-    /// The probing WebSocket is the transport from here on.
+    /// Make the probing WebSocket the transport.
     Upgrade,
     /// Drop the probing WebSocket.
     CloseProbe,
-    /// The connection ends.
+    /// Close the connection.
     Close(Reason),
-    /// The client asks for a namespace.
+    /// Handle a CONNECT to a namespace.
     Connect {
-        /// Its name.
+        /// Namespace name.
         namespace: String,
-        /// Its credentials: a JSON object.
+        /// The CONNECT payload: a JSON object.
         auth: Option<String>,
     },
-    /// The client leaves a namespace.
+    /// Handle a DISCONNECT from a namespace.
     Leave {
-        /// Its name.
+        /// Namespace name.
         namespace: String,
     },
-    /// The client emits.
+    /// Handle an event from the client.
     Event(IncomingPacket),
-    /// The client acknowledges.
+    /// Handle an acknowledgement from the client.
     Ack(IncomingPacket),
-    /// A message on a raw Engine.IO endpoint.
+    /// Handle a message on a raw Engine.IO endpoint.
     Raw(RawMessage),
 }
 
-/// An EVENT or ACK packet, whole with its attachments.
+/// A complete EVENT or ACK packet with its attachments.
 #[derive(Debug)]
 pub(crate) struct IncomingPacket {
-    /// Where it goes.
+    /// Namespace name.
     pub(crate) namespace: String,
-    /// The acknowledgement it asks for, or answers.
+    /// The acknowledgement id that the packet requests or answers.
     pub(crate) id: Option<u64>,
     /// The raw JSON array.
     pub(crate) data: String,
@@ -97,13 +97,13 @@ enum Heartbeat {
 #[derive(Debug, PartialEq, Eq)]
 enum ProbeState {
     None,
-    /// A WebSocket is open and has not said `2probe`.
+    /// The WebSocket is open and has not sent `2probe` yet.
     Open(Instant),
     /// `3probe` was sent; `5` is awaited.
     Answered(Instant),
 }
 
-/// A binary packet whose attachments are still coming.
+/// A binary packet that is waiting for its attachments.
 #[derive(Debug)]
 struct PartialPacket {
     is_ack: bool,
@@ -111,10 +111,11 @@ struct PartialPacket {
     expected: usize,
 }
 
-/// CONNECT packets on one connection; a client has a few namespaces and joins each once or twice.
+/// Maximum CONNECT packets per connection. A normal client joins a few namespaces once or twice
+/// each.
 const MAX_CONNECTS: u32 = 256;
 
-/// One connection.
+/// The protocol state of one connection.
 #[derive(Debug)]
 pub(crate) struct ConnectionMachine {
     transport: Transport,
@@ -124,16 +125,16 @@ pub(crate) struct ConnectionMachine {
     pending: Option<Box<PartialPacket>>,
     raw: bool,
     closed: bool,
-    /// The client has said goodbye.
+    /// Whether the client sent a close packet.
     closed_by_client: bool,
-    /// What the client says is left unread for now, its pongs too.
+    /// Whether reading is paused, so that pongs go unseen too.
     paused: bool,
-    /// CONNECT packets so far: each costs the control plane a look-up.
+    /// CONNECT packets so far. Limited, because each costs a lookup on the control plane.
     connects: u32,
 }
 
 impl ConnectionMachine {
-    /// A connection just opened.
+    /// Creates the state of a newly opened connection.
     pub(crate) fn new(transport: Transport, raw: bool, timing: &Timing, now: Instant) -> Self {
         Self {
             transport,
@@ -149,7 +150,7 @@ impl ConnectionMachine {
         }
     }
 
-    /// The client is let in only if it shows at once that it comes back.
+    /// Shortens the connect timeout for a client that is admitted only if it recovers.
     pub(crate) fn shorten_connect_timeout(&mut self, now: Instant) {
         const RECOVERY_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
         self.connect_by = self
@@ -157,44 +158,46 @@ impl ConnectionMachine {
             .map(|by| by.min(now + RECOVERY_CONNECT_TIMEOUT));
     }
 
-    /// The transport in use.
+    /// Returns the current transport.
     pub(crate) fn transport(&self) -> Transport {
         self.transport
     }
 
-    /// Whether a poll should be released at once because the client is changing over.
+    /// Returns whether an upgrade is in progress, so that polls must be released at once.
     pub(crate) fn is_upgrading(&self) -> bool {
         matches!(self.probe, ProbeState::Answered(_))
     }
 
-    /// Whether the client itself has ended the connection.
+    /// Returns whether the client sent a close packet.
     pub(crate) fn is_closed_by_client(&self) -> bool {
         self.closed_by_client
     }
 
-    /// The connection ended for a reason of the shard's.
+    /// Marks the connection as closed by the shard.
     pub(crate) fn close(&mut self) {
         self.closed = true;
     }
 
-    /// The client has asked for a namespace: from here on the time is the node's.
+    /// Cancels the connect timeout while the node decides on a CONNECT.
     pub(crate) fn on_admission_started(&mut self) {
         self.connect_by = None;
     }
 
-    /// A namespace was joined: the client is somebody.
+    /// Cancels the connect timeout once a namespace is joined.
     pub(crate) fn on_joined(&mut self) {
         self.connect_by = None;
     }
 
-    /// The client was refused and has joined nothing: it has a moment to read why.
+    /// Gives a rejected client without any namespace a moment to read the error before it is
+    /// closed.
     pub(crate) fn on_rejected(&mut self, timing: &Timing, now: Instant) {
         const REJECTION_LINGER: Duration = Duration::from_secs(2);
         let by = now + REJECTION_LINGER.min(timing.connect_timeout);
         self.connect_by = Some(self.connect_by.map_or(by, |old| old.min(by)));
     }
 
-    /// A WebSocket with this connection's id arrived; false if there is no place for it.
+    /// Starts an upgrade probe. Returns `false` if the connection is closed, already probing or
+    /// already upgraded.
     pub(crate) fn open_probe(&mut self, timing: &Timing, now: Instant) -> bool {
         let free =
             self.transport == Transport::Polling && self.probe == ProbeState::None && !self.closed;
@@ -204,17 +207,18 @@ impl ConnectionMachine {
         free
     }
 
-    /// The probing WebSocket is gone.
+    /// Resets the probe state after its WebSocket has closed.
     pub(crate) fn on_probe_lost(&mut self) {
         self.probe = ProbeState::None;
     }
 
-    /// What the client says waits: its silence means nothing.
+    /// Suspends the pong and upgrade timeouts while reading is paused.
     pub(crate) fn pause(&mut self) {
         self.paused = true;
     }
 
-    /// The client is heard again. What it has said before its pong is still on the way.
+    /// Restarts the pong and upgrade timeouts, because the client's reply may still be behind
+    /// unread input.
     pub(crate) fn resume(&mut self, timing: &Timing, now: Instant) {
         self.paused = false;
         if let Heartbeat::PongBy(at) = &mut self.heartbeat {
@@ -225,7 +229,7 @@ impl ConnectionMachine {
         }
     }
 
-    /// When something is due.
+    /// Returns when `tick` must be called next.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         if self.closed {
             return None;
@@ -244,7 +248,7 @@ impl ConnectionMachine {
         Some(at)
     }
 
-    /// Does what is due.
+    /// Handles the timers that have expired.
     pub(crate) fn tick(&mut self, timing: &Timing, now: Instant, out: &mut Vec<Action>) {
         if self.closed {
             return;
@@ -258,12 +262,12 @@ impl ConnectionMachine {
         }
         match self.heartbeat {
             Heartbeat::PingAt(at) if at <= now => {
-                // From when it was due: a timer that fires late must not give the client more time.
+                // Count from the scheduled time, so that a late timer does not extend the timeout.
                 self.heartbeat = Heartbeat::PongBy(at + timing.ping_timeout);
                 out.push(Action::Ping);
             }
             Heartbeat::PongBy(at) if at <= now && self.paused => {
-                // It would leave if it heard no pings.
+                // Keep pinging a paused client, which would otherwise time out itself.
                 self.heartbeat = Heartbeat::PongBy(now + timing.ping_timeout);
                 out.push(Action::Ping);
             }
@@ -275,7 +279,7 @@ impl ConnectionMachine {
         }
     }
 
-    /// Takes in one Engine.IO packet.
+    /// Handles one Engine.IO packet.
     pub(crate) fn engine_packet(
         &mut self,
         packet: Packet<'_>,
@@ -304,7 +308,7 @@ impl ConnectionMachine {
         }
     }
 
-    /// A packet could not be read.
+    /// Handles a packet that failed to decode.
     pub(crate) fn on_malformed(&mut self, via: PacketSource, out: &mut Vec<Action>) {
         match via {
             PacketSource::Probe => {
@@ -322,7 +326,7 @@ impl ConnectionMachine {
                 out.push(Action::SendProbe(engine::pong("probe")));
                 out.push(Action::ReleasePoll);
             }
-            // .NET's client does not probe first.
+            // The .NET client upgrades without probing first.
             (Packet::Upgrade, ProbeState::Open(_) | ProbeState::Answered(_)) => {
                 self.probe = ProbeState::None;
                 self.transport = Transport::WebSocket;
@@ -359,7 +363,7 @@ impl ConnectionMachine {
                 });
             }
             Kind::Disconnect => out.push(Action::Leave { namespace }),
-            // Only servers refuse.
+            // Only servers send CONNECT_ERROR.
             Kind::ConnectError => self.end(Reason::ParseError, out),
             Kind::Event | Kind::Ack | Kind::BinaryEvent | Kind::BinaryAck => {
                 let incoming = IncomingPacket {
@@ -421,7 +425,7 @@ mod tests {
         connect_timeout: Duration::from_secs(10),
     };
 
-    /// What a machine does when it is due next, and when that is.
+    /// Advances to the machine's next deadline, and returns it with the resulting actions.
     fn next(machine: &mut ConnectionMachine) -> (Instant, Vec<Action>) {
         let due = machine.deadline().expect("something is due");
         let mut actions = Vec::new();
@@ -441,7 +445,7 @@ mod tests {
             assert_eq!(due - start, Duration::from_secs(seconds));
             assert!(matches!(actions[..], [Action::Ping]), "{actions:?}");
         }
-        // From here on it has its time again.
+        // Resuming restarts the timeouts.
         machine.resume(&TIMING, start + Duration::from_secs(80));
         let (due, actions) = next(&mut machine);
         assert_eq!(due - start, Duration::from_secs(90));

@@ -1,4 +1,4 @@
-//! What operators see of sockets, which sockets they mean, and what they do with them.
+//! Types for operators' queries: socket details, selectors and actions.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -6,58 +6,58 @@ use serde::{Deserialize, Serialize};
 
 use crate::{handler::Handshake, protocol::reason::Transport};
 
-/// Sessions that ended, with the user whom each belongs to now, if any: an application can put another
-/// user into one.
+/// Ended session ids, each with its new user, if any. An application can reassign a session to
+/// another user.
 pub type EndedSessionOwners = HashMap<String, Option<String>>;
 
-/// A socket as an operator sees it.
+/// Details of a socket, as returned to operators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SocketInfo {
-    /// Its id.
+    /// Socket id.
     pub id: Arc<str>,
-    /// Its namespace.
+    /// Namespace name.
     pub namespace: Arc<str>,
-    /// Its user.
+    /// The authenticated user, if any.
     pub user: Option<Arc<str>>,
-    /// The rooms that it is in.
+    /// Rooms that the socket is in.
     pub rooms: Vec<Arc<str>>,
-    /// What carries its connection.
+    /// The connection's current transport.
     pub transport: Transport,
-    /// Whether it was recovered.
+    /// Whether the socket was recovered.
     pub recovered: bool,
-    /// Its address.
+    /// Client address.
     pub ip: std::net::IpAddr,
-    /// When its connection was opened, unix milliseconds; 0 from a node that does not tell.
+    /// When the connection was opened, in Unix milliseconds; 0 from a node that does not report it.
     #[serde(default)]
     pub since_ms: u64,
-    /// The node that holds it; empty from a node that does not tell.
+    /// Name of the node that holds the socket; empty from a node that does not report it.
     #[serde(default)]
     pub node: String,
-    /// The id of its connection. A secret: whoever knows it can speak for the client.
+    /// Engine.IO session id. A secret, because it is enough to impersonate the client.
     pub connection: Arc<str>,
-    /// Its CONNECT payload, if the handler keeps it.
+    /// The CONNECT payload, if the handler retains it.
     pub auth: Option<Box<serde_json::value::RawValue>>,
-    /// Its handshake.
+    /// The connection's handshake.
     pub handshake: Arc<Handshake>,
 }
 
-/// Which sockets are meant.
+/// Selects sockets for a query or an action.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Target {
-    /// Only of this namespace.
+    /// Restricts the selection to this namespace.
     pub namespace: Option<String>,
-    /// Members of any of these rooms. A socket's id is a room.
+    /// Selects the members of these rooms. A socket id also counts as a room.
     pub rooms: Vec<String>,
-    /// Sockets of any of these users.
+    /// Selects the sockets of these users.
     pub users: Vec<String>,
-    /// But none of these rooms' members.
+    /// Excludes the members of these rooms.
     pub except: Vec<String>,
-    /// Everybody, if neither rooms nor users are named. Otherwise nobody.
+    /// Selects all sockets. Without it, empty `rooms` and `users` select none.
     pub everybody: bool,
 }
 
 impl Target {
-    /// One socket.
+    /// Selects one socket.
     pub fn socket(id: &str) -> Self {
         Self {
             rooms: vec![id.to_owned()],
@@ -65,7 +65,7 @@ impl Target {
         }
     }
 
-    /// All sockets of a user.
+    /// Selects all sockets of a user.
     pub fn user(user: &str) -> Self {
         Self {
             users: vec![user.to_owned()],
@@ -73,7 +73,7 @@ impl Target {
         }
     }
 
-    /// All sockets of the node.
+    /// Selects all sockets.
     pub fn all() -> Self {
         Self {
             everybody: true,
@@ -82,19 +82,19 @@ impl Target {
     }
 }
 
-/// What to do with sockets.
+/// An operator's action on sockets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum SocketAction {
-    /// Put them into rooms.
+    /// Adds the sockets to rooms.
     Join(Vec<String>),
-    /// Take them out of rooms.
+    /// Removes the sockets from rooms.
     Leave(Vec<String>),
-    /// Put them out of their namespace; close their connection as well if `close`.
+    /// Disconnects the sockets from their namespace.
     Disconnect {
-        /// Whether the connection closes.
+        /// Whether to close their connections too.
         close: bool,
     },
-    /// Close the transport, as a network would.
+    /// Closes the transport without a DISCONNECT packet, like a network failure.
     CloseTransport,
 }
 

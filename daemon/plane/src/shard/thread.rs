@@ -1,12 +1,13 @@
-//! A shard's loop: commands, timers, flushes, in turns.
+//! A shard's event loop, which runs commands, timers and flushes in turns.
 //!
-//! A turn takes at most `TURN` commands, then flushes what became dirty. After a flush the shard
-//! carries out no commands for as long as the flush took, within `REST`; what came meanwhile is
-//! taken together. So a single emit leaves without delay, and a flood is joined into fewer system calls.
+//! A turn runs up to `MAX_COMMANDS_PER_TURN` commands, then flushes the dirty connections. A
+//! cooldown follows, as long as the flush took, within `COOLDOWN_RANGE`; commands that arrive
+//! meanwhile run together. A single emit thus leaves without delay, and a burst needs fewer system
+//! calls.
 //!
-//! Clients that ask something wait for neither: a flush yields between slices, packets that came
-//! meanwhile are read, and what they led to is written before the next slice, or during the rest;
-//! waiting would join nothing, as each of them has one answer.
+//! Replies to clients wait for neither, since batching would gain nothing. A flush yields between
+//! slices so that packets can be read, and their replies are written before the next slice or
+//! during the cooldown.
 
 use std::{
     cell::{Cell, RefCell},
@@ -36,35 +37,34 @@ use crate::{
     clock::now_ms, protocol::reason::Reason, random, transport::websocket::DetachedWebSocket,
 };
 
-/// Commands taken in one turn: all that can wait.
+/// Commands per turn: a full mailbox.
 const MAX_COMMANDS_PER_TURN: usize = MAILBOX_CAPACITY;
 
 /// Connections flushed between two yields.
 const FLUSH_SLICE_SIZE: usize = 32;
 
-/// The shortest and the longest rest after a flush.
+/// Minimum and maximum cooldown after a flush.
 const COOLDOWN_RANGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
 
-/// How long a drain waits for clients to read why they were closed.
+/// Maximum time that a drain waits for clients to read their final packets.
 const DRAIN_LINGER: Duration = Duration::from_secs(1);
 
-/// How long a drain waits for clients that are changing over to WebSocket.
+/// Maximum time that a drain waits for WebSocket upgrades in progress.
 const DRAIN_UPGRADE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When the control plane is asked again whether it has room.
+/// Delay before retrying jobs that did not fit the control plane's queue.
 const BACKLOG_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// How often the shard does its chores.
+/// Interval of `ShardState::sweep`.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The exit code after a defect of our own, as `sysexits.h` names it.
+/// Exit code for an internal error, from `sysexits.h`.
 const EX_SOFTWARE: i32 = 70;
 
-/// Bytes of the buffer that all reads of a shard share.
+/// Size of the read buffer that a shard's connections share.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-/// When the shard takes commands again: after a rest as long as the last flush of what commands led
-/// to, within `REST`.
+/// Delays commands after a flush by the flush's own duration, within `COOLDOWN_RANGE`.
 struct FlushCooldown {
     until: Instant,
 }
@@ -74,41 +74,41 @@ impl FlushCooldown {
         Self { until: now }
     }
 
-    /// Until when the shard takes no commands.
+    /// Returns the end of the cooldown, or `None` if it is over.
     fn active_until(&self, now: Instant) -> Option<Instant> {
         (now < self.until).then_some(self.until)
     }
 
-    /// A flush after commands is over.
+    /// Starts a cooldown after a flush that commands caused.
     fn record_flush(&mut self, began: Instant, ended: Instant) {
         self.until = ended + (ended - began).clamp(COOLDOWN_RANGE.0, COOLDOWN_RANGE.1);
     }
 }
 
-/// Serves an accepted connection on its shard until it is a WebSocket there, or ends: what is spoken
-/// before is not the shard's.
+/// Serves an accepted stream's HTTP phase on its shard, until it closes or becomes a WebSocket.
 pub type ServeFn = Arc<dyn Fn(&Rc<Shard>, std::net::TcpStream, SocketAddr, Ingress) + Send + Sync>;
 
-/// A shard on its thread. Local tasks hold it by `Rc`; no borrow outlives a poll.
+/// A shard, as its own thread sees it. Local tasks hold it in an `Rc`, and never hold a borrow
+/// across an await.
 pub struct Shard {
-    /// What it shares with the others.
+    /// State shared with the other shards.
     pub plane: Arc<DataPlane>,
     serve: ServeFn,
-    /// Its number.
+    /// This shard's index.
     pub index: usize,
-    /// What it owns.
+    /// The state that this shard owns.
     pub state: StateCell,
-    /// HTTP requests that are being answered.
+    /// Number of HTTP requests in flight.
     pub requests: Cell<usize>,
-    /// WebSockets that are carried to peers.
+    /// Number of WebSockets tunnelled to peers.
     tunnels: Cell<usize>,
-    /// Over which time clients of peers are to move, once this node drains.
+    /// Set when the drain starts, to the period over which proxied clients are closed.
     drain_spread: watch::Sender<Option<Duration>>,
     buffer: RefCell<Box<[u8]>>,
     wake: Arc<Notify>,
 }
 
-/// Starts a shard's thread.
+/// Spawns a shard's thread.
 pub fn spawn(
     plane: Arc<DataPlane>,
     serve: ServeFn,
@@ -121,8 +121,8 @@ pub fn spawn(
         .name(format!("shard-{index}"))
         .spawn(move || {
             let runtime = runtime(index, parked_state).expect("a runtime can be made at start");
-            // A task of its own: what a runtime blocks on is woken through the kernel, even by its
-            // own thread.
+            // Run the loop as a task: the `block_on` future is woken through the kernel, even from
+            // its own thread.
             let ended = runtime.block_on(async move {
                 let shard = Rc::new(Shard::new(plane, serve, index, metrics));
                 tokio::task::spawn_local(shard.run(mailbox)).await
@@ -133,7 +133,7 @@ pub fn spawn(
         })
 }
 
-/// A runtime that lends the state of its thread's shard out for as long as it sleeps.
+/// Builds a runtime that moves the shard's state into `parked_state` whenever its thread parks.
 fn runtime(index: usize, parked_state: Arc<ParkedState>) -> std::io::Result<LocalRuntime> {
     let parked = parked_state.clone();
     tokio::runtime::Builder::new_current_thread()
@@ -152,7 +152,7 @@ fn runtime(index: usize, parked_state: Arc<ParkedState>) -> std::io::Result<Loca
         .build_local(LocalOptions::default())
 }
 
-/// A shard's connections are lost and their clients would wait: start anew, and soon.
+/// Exits the process for a quick restart, because the shard's clients would otherwise hang.
 fn exit_after_panic(index: usize) -> ! {
     tracing::error!(index, "a shard has panicked; the process ends");
     std::process::exit(EX_SOFTWARE)
@@ -185,8 +185,8 @@ impl Shard {
         let mut cooldown = FlushCooldown::new(Instant::now());
         let mut sweep = Instant::now() + SWEEP_INTERVAL;
         let metrics = self.plane.shards[self.index].metrics.clone();
-        // Two, and kept: to set the one that ends next wakes the thread through the kernel, even if
-        // it does so itself.
+        // Use two long-lived timers: resetting the earliest one wakes the thread through the
+        // kernel, even from that thread.
         let mut next_sweep = pin!(tokio::time::sleep_until(sweep.into()));
         let mut alarm = pin!(tokio::time::sleep_until(sweep.into()));
         loop {
@@ -199,7 +199,8 @@ impl Shard {
                     state.needs_sweep(),
                 )
             };
-            // What comes during a rest is kept for its end; if nothing comes, its end wakes nobody.
+            // Commands received during a cooldown wait for its end. Without any, the end needs no
+            // wakeup.
             let has_deferred = !commands.is_empty();
             let resume_at = has_deferred.then(|| cooldown.active_until(now).unwrap_or(now));
             let retry_at = self.is_backlogged().then(|| now + BACKLOG_RETRY_DELAY);
@@ -211,7 +212,7 @@ impl Shard {
             {
                 let mut state = self.state.borrow_mut();
                 state.sleeps_until = until.unwrap_or(sweep);
-                // A task that panicked at its work has left it so.
+                // A task that panicked inside `step` may have left this set.
                 state.in_step = false;
             }
             if let Some(until) = until
@@ -221,7 +222,7 @@ impl Shard {
             }
             tokio::select! {
                 biased;
-                // Cancel-safe: what is not received stays in the mailbox.
+                // Cancel-safe: commands that are not received stay in the mailbox.
                 count = mailbox.recv_many(&mut commands, MAX_COMMANDS_PER_TURN), if !has_deferred => {
                     if count == 0 {
                         return;
@@ -252,7 +253,7 @@ impl Shard {
                     cooldown.record_flush(now, Instant::now());
                 }
             } else {
-                // Clients were closed instead.
+                // The recipients were closed, so there is no write to measure.
                 self.state.borrow_mut().unflushed_emit_times.clear();
             }
             {
@@ -262,13 +263,13 @@ impl Shard {
                 state.metrics.publish(&state.counters);
             }
             if !mailbox.is_empty() {
-                // Others have their turn, too. Without this the next wait gives it to them.
+                // Yield to other tasks. With an empty mailbox, the next wait does that.
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Carries out commands: those that were kept, and those that have come since.
+    /// Runs the deferred commands and any that have arrived since, up to one turn's worth.
     async fn run_commands(
         self: &Rc<Self>,
         commands: &mut Vec<Command>,
@@ -282,7 +283,7 @@ impl Shard {
         for command in commands.drain(..) {
             self.handle(command);
             if self.state.borrow().needs_early_flush() {
-                // Others may act during a flush: nothing may wait to be delivered.
+                // Other tasks run during a flush, so no batch may be pending.
                 self.state.borrow_mut().deliver_batch();
                 self.flush().await;
             }
@@ -352,7 +353,7 @@ impl Shard {
         }
     }
 
-    /// A WebSocket for a polling connection of this shard.
+    /// Attaches a WebSocket to a polling connection on this shard, and starts reading it.
     pub fn adopt(self: &Rc<Self>, sid: &str, websocket: DetachedWebSocket) {
         let adopted = self.state.borrow_mut().adopt(sid, websocket);
         if let Some((key, id)) = adopted {
@@ -360,13 +361,14 @@ impl Shard {
         }
     }
 
-    /// Starts the task that reads a WebSocket.
+    /// Spawns the task that reads a WebSocket.
     pub fn spawn_reader(self: &Rc<Self>, key: ConnectionKey, id: u64) {
         let shard = self.clone();
         tokio::task::spawn_local(std::future::poll_fn(move |cx| shard.poll_read(key, id, cx)));
     }
 
-    /// Reads from a stream into the shared buffer and looks at what came; `None` at its end.
+    /// Reads once into the shared buffer and passes the bytes to `inspect`. Returns `None` on end
+    /// of stream or error.
     pub async fn read_once<T>(
         &self,
         stream: &mut TcpStream,
@@ -389,7 +391,8 @@ impl Shard {
         state.step(|state| state.poll_websocket(key, id, cx, &mut buffer))
     }
 
-    /// Works for a client whose connection a peer holds; `None` if the client has to move before.
+    /// Runs `work` for a client whose connection is on a peer. Returns `None` if a drain cancels it
+    /// first.
     pub async fn run_proxied<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
@@ -397,8 +400,8 @@ impl Shard {
         }
     }
 
-    /// The same for a WebSocket, whose end a drain waits for. What is under way in the middle of a
-    /// frame cannot be ended better: its client sees a connection that was lost, and comes back
+    /// Like `run_proxied`, for a WebSocket tunnel, whose end a drain waits for. A tunnel may be
+    /// mid-frame, so it is simply dropped; the client sees a lost connection and reconnects
     /// elsewhere.
     pub async fn run_tunnel(&self, work: impl Future<Output = ()>) {
         self.tunnels.set(self.tunnels.get() + 1);
@@ -406,7 +409,7 @@ impl Shard {
         self.tunnels.set(self.tunnels.get() - 1);
     }
 
-    /// Ready once the node drains and it is the turn of one client, which is drawn by lot.
+    /// Waits for a drain to start, then for a random part of its spread.
     async fn wait_for_drain_turn(&self) {
         let mut drain_spread = self.drain_spread.subscribe();
         let spread = match drain_spread.wait_for(Option::is_some).await {
@@ -417,19 +420,19 @@ impl Shard {
         tokio::time::sleep(spread.mul_f64(jitter)).await;
     }
 
-    /// Closes all connections, spread over a time; tells when the last one is gone.
+    /// Closes all connections evenly over `spread`, then signals `done`.
     async fn drain(self: Rc<Self>, spread: Duration, done: tokio::sync::oneshot::Sender<()>) {
         self.drain_spread.send_replace(Some(spread));
         let keys = self.state.borrow().connection_keys();
         let pause = spread.checked_div(keys.len() as u32).unwrap_or_default();
         let started = tokio::time::Instant::now();
         for (nth, key) in keys.into_iter().enumerate() {
-            // Timers have a resolution of a millisecond: close what is due by now.
+            // Timers have millisecond resolution, so sleep only for longer gaps.
             let due = started + pause * nth as u32;
             if due > tokio::time::Instant::now() + Duration::from_millis(1) {
                 tokio::time::sleep_until(due).await;
             }
-            // One that breaks off in the midst of its upgrade would notice by its heartbeat only.
+            // A client that is closed mid-upgrade would notice only at its heartbeat timeout.
             if !self.state.borrow_mut().is_upgrading(key) {
                 self.state.borrow_mut().close(key, Reason::ShuttingDown);
             }

@@ -1,27 +1,27 @@
-//! PURE: when what is due. One ordered set for the whole shard, so that ten thousand idle
-//! connections cost no timer each.
+//! PURE: a shard's timer queue. One ordered set serves all connections, so idle ones need no
+//! runtime timer each.
 
 use std::{collections::BTreeSet, time::Instant};
 
-/// What a timer is for.
+/// Identifies a timer and its purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TimerKey {
-    /// A connection's next deadline, by its key.
+    /// The next deadline of the connection with this key.
     Connection(u64),
-    /// When a connection may be read on, by its key.
+    /// The end of the read pause of the connection with this key.
     ResumeReading(u64),
-    /// A conflated room's next value, by its number in `Conflations`.
+    /// The end of a conflated room's interval, by its key in `Conflator`.
     Room(u64),
 }
 
-/// The ordered set.
+/// Timers ordered by deadline.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     set: BTreeSet<(Instant, TimerKey)>,
 }
 
 impl Timers {
-    /// Moves a timer from `from` (if it was armed) to `to` (if it shall be).
+    /// Moves a timer from deadline `from` to `to`. `None` means unarmed.
     pub(crate) fn rearm(&mut self, due: TimerKey, from: Option<Instant>, to: Option<Instant>) {
         if from == to {
             return;
@@ -34,12 +34,12 @@ impl Timers {
         }
     }
 
-    /// When the next timer is due.
+    /// Returns the earliest deadline.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.set.first().map(|(at, _)| *at)
     }
 
-    /// Takes one timer that is due at `now`.
+    /// Removes and returns one timer that has expired at `now`.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<TimerKey> {
         let (at, due) = *self.set.first()?;
         if at > now {

@@ -1,26 +1,26 @@
-//! PURE: where in a client's stream of WebSocket frames a read ended (RFC 6455, section 5.2).
+//! PURE: tracks message boundaries in a client's stream of WebSocket frames (RFC 6455, section
+//! 5.2).
 //!
-//! It only measures: lengths and the marks of fragments. What is legal is tungstenite's to say,
-//! which sees the same bytes.
+//! Only lengths and fragmentation flags are parsed. Validation is left to tungstenite, which sees
+//! the same bytes.
 
-/// The longest head: two bytes, eight of length, four of mask.
+/// Maximum frame header: two fixed bytes, eight of length and four of mask.
 const MAX_HEADER_LEN: usize = 14;
 
-/// How far a stream has come. At first it is between two messages.
+/// The position in a stream of frames. Starts between two messages.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBoundary {
-    /// The start of a head that has not arrived whole.
+    /// A partly received frame header.
     header: [u8; MAX_HEADER_LEN],
-    /// Bytes of it.
     header_bytes_read: u8,
-    /// Bytes of payload that are still to come.
+    /// Payload bytes still to come in the current frame.
     payload_remaining: u64,
-    /// Whether a fragment was the last data frame but not the last of its message.
+    /// Whether the last data frame was a non-final fragment.
     fragmented: bool,
 }
 
 impl FrameBoundary {
-    /// Goes on over bytes that were read.
+    /// Advances over bytes that were read.
     pub(crate) fn advance(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.payload_remaining > 0 {
@@ -38,7 +38,7 @@ impl FrameBoundary {
         }
     }
 
-    /// Whether the stream stands between two messages.
+    /// Returns whether the stream is between two messages.
     pub(crate) fn is_between_messages(&self) -> bool {
         self.header_bytes_read == 0 && self.payload_remaining == 0 && !self.fragmented
     }
@@ -69,7 +69,7 @@ impl FrameBoundary {
             short => u64::from(short),
         };
         let (is_final, opcode) = (self.header[0] & 0x80 != 0, self.header[0] & 0x0f);
-        // Control frames may stand between the fragments of a message.
+        // Control frames may be interleaved with the fragments of a message.
         if opcode < 0x8 {
             self.fragmented = !is_final;
         }

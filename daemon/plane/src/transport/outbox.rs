@@ -1,8 +1,8 @@
-//! PURE: what waits to be written to one connection.
+//! PURE: a connection's output queue.
 //!
-//! Frames are shared; an entry costs a reference and a slot. The bytes waiting are capped. When
-//! the cap is passed, conflated entries have already been replaced in place, volatile ones are
-//! dropped, and then the caller closes the connection as a slow reader.
+//! Frames are shared, so an entry costs only a reference and a slot. The queued bytes are capped.
+//! Conflated entries are replaced in place; at the cap, volatile entries are dropped, and if that
+//! is not enough, the caller closes the connection as a slow reader.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -11,31 +11,31 @@ use std::{
 
 use crate::protocol::frame::Frame;
 
-/// Above this many waiting entries an outbox counts as backlogged and is searched for entries to
-/// replace; below it a linear look would cost more than it saves.
+/// Queue length above which conflated entries are indexed for replacement. For shorter queues, that
+/// would cost more than it saves.
 const CONFLATE_THRESHOLD: usize = 4;
 
-/// How an entry may be treated when the reader is slow.
+/// Determines whether an entry may be dropped for a slow reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropPolicy {
-    /// Never dropped: when it does not fit the connection is closed.
+    /// Never dropped; the connection is closed if the entry does not fit.
     Never,
-    /// Dropped first.
+    /// Dropped when the outbox is full.
     Volatile,
     /// Replaced in place by a newer entry with the same key.
     Conflate(u64),
 }
 
-/// What became of a pushed entry.
+/// The result of pushing an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PushOutcome {
-    /// It waits to be written.
+    /// The entry was appended.
     Queued,
-    /// It took the place of an older value.
+    /// The entry replaced an older value.
     Replaced,
-    /// It was volatile and there was no room.
+    /// The entry was volatile and did not fit.
     Dropped,
-    /// It does not fit and may not be dropped: the reader is too slow.
+    /// The entry does not fit and may not be dropped: the reader is too slow.
     Overflow,
 }
 
@@ -43,8 +43,7 @@ pub enum PushOutcome {
 enum Item {
     /// An Engine.IO packet.
     Packet(Frame),
-    /// Ready bytes for a WebSocket: its own pong and close frames, or several packets joined.
-    /// Never sent by polling.
+    /// Encoded WebSocket bytes: a pong, a close frame or coalesced packets. Never sent by polling.
     Raw(bytes::Bytes),
 }
 
@@ -60,16 +59,15 @@ impl Item {
 #[derive(Clone, Debug)]
 struct Entry {
     item: Item,
-    /// Whether it may be dropped, decided when it was pushed.
     policy: DropPolicy,
 }
 
-/// Entries in order. Nearly every flush finds one, which needs no memory of its own: connections
-/// are many, and most of the time nothing waits for them.
+/// A FIFO queue that stores its first entry inline. Nearly every flush finds just one entry, so
+/// most connections never allocate.
 #[derive(Clone, Debug, Default)]
 struct Queue {
     first: Option<Entry>,
-    /// Empty if there is no first.
+    /// Empty whenever `first` is `None`.
     rest: VecDeque<Entry>,
 }
 
@@ -113,7 +111,7 @@ impl Queue {
     fn pop_front(&mut self) -> Option<Entry> {
         let front = std::mem::replace(&mut self.first, self.rest.pop_front());
         if self.rest.is_empty() && self.rest.capacity() > 0 && self.first.is_none() {
-            // Gives memory back after a backlog.
+            // Free the memory after a backlog.
             self.rest = VecDeque::new();
         }
         front
@@ -134,34 +132,34 @@ impl Queue {
     }
 }
 
-/// The outbox of one connection.
+/// The output queue of one connection.
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
     entries: Queue,
-    /// How much of the front entry has been written already.
+    /// Bytes of the front entry that have been written.
     offset: usize,
-    /// Bytes waiting, the written part of the front entry included.
+    /// Bytes queued, including the written part of the front entry.
     bytes: usize,
-    /// Bytes of a replay, on top of the cap until the outbox has been empty once.
+    /// Bytes of replayed frames, allowed on top of the cap until the outbox next empties.
     replay_credit: usize,
-    /// Sequence number of the front entry, so that `newest` survives pops.
+    /// Sequence number of the front entry, so that `conflation_index` stays valid across pops.
     front_seq: u64,
-    /// Where the waiting entry of each conflation key is; made only when backlogged.
+    /// Sequence number of the queued entry for each conflation key. Built only during a backlog.
     conflation_index: Option<HashMap<u64, u64>>,
 }
 
 impl Outbox {
-    /// Whether nothing waits.
+    /// Returns whether nothing is queued.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Bytes waiting.
+    /// Returns the number of bytes queued.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Queues a frame under the cap of `limit` bytes (0: none).
+    /// Queues a frame under a cap of `limit` bytes; 0 means no cap.
     pub fn push(&mut self, frame: Frame, policy: DropPolicy, limit: usize) -> PushOutcome {
         if let DropPolicy::Conflate(key) = policy
             && self.replace(key, &frame)
@@ -171,20 +169,19 @@ impl Outbox {
         self.append_within_limit(limit, Item::Packet(frame), policy)
     }
 
-    /// Queues several frames that were joined, for a WebSocket, under the cap of `limit` bytes
-    /// (0: none).
+    /// Queues coalesced WebSocket frames under a cap of `limit` bytes; 0 means no cap.
     pub fn push_coalesced(&mut self, frames: bytes::Bytes, limit: usize) -> PushOutcome {
         self.append_within_limit(limit, Item::Raw(frames), DropPolicy::Never)
     }
 
-    /// Queues a frame of a replay: bounded by the history's limits, not by the outbox's.
+    /// Queues a replayed frame, which the history's limits bound instead of the cap.
     pub fn push_replay(&mut self, frame: Frame) -> PushOutcome {
         self.replay_credit += frame.ws_len();
         self.append(Item::Packet(frame), DropPolicy::Never);
         PushOutcome::Queued
     }
 
-    /// Queues a frame before all that waits for a poll. No entry may be half written.
+    /// Queues a frame at the front. Only for polling, where no entry can be partly written.
     pub fn push_first(&mut self, frame: Frame) {
         self.bytes += frame.ws_len();
         self.entries.push_front(Entry {
@@ -197,12 +194,12 @@ impl Outbox {
             .then(|| self.build_conflation_index());
     }
 
-    /// Queues bytes of the WebSocket layer itself.
+    /// Queues WebSocket-level bytes, regardless of the cap.
     pub fn push_control(&mut self, bytes: bytes::Bytes) {
         self.append(Item::Raw(bytes), DropPolicy::Never);
     }
 
-    /// Queues what another outbox holds, of which nothing was written yet.
+    /// Appends all entries of `other`, none of which may be partly written.
     pub fn append_all(&mut self, mut other: Outbox) {
         self.replay_credit += other.replay_credit;
         while let Some(entry) = other.entries.pop_front() {
@@ -210,13 +207,14 @@ impl Outbox {
         }
     }
 
-    /// The waiting bytes, if they are all of one entry.
+    /// Returns the unwritten bytes if exactly one entry is queued.
     pub fn single_slice(&self) -> Option<&[u8]> {
         let front = self.entries.front()?;
         (self.entries.len() == 1).then(|| &front.item.bytes()[self.offset..])
     }
 
-    /// The waiting bytes as slices for one vectored write; returns how many were filled.
+    /// Fills `into` with the unwritten bytes for a vectored write, and returns the number of
+    /// slices.
     pub fn slices<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
         let mut offset = self.offset;
         let mut filled = 0;
@@ -228,7 +226,7 @@ impl Outbox {
         filled
     }
 
-    /// Forgets `written` bytes from the front.
+    /// Consumes `written` bytes from the front.
     pub fn advance(&mut self, mut written: usize) {
         while written > 0 {
             let Some(front) = self.entries.front() else {
@@ -245,8 +243,8 @@ impl Outbox {
         self.reset_if_empty();
     }
 
-    /// Takes the packets of one poll answer: at most `most`, and `payload` bytes beyond the first one. The
-    /// attachments of a packet may fall into the next answer.
+    /// Takes the packets for one poll response: at most `max_packets`, and at most `payload` bytes
+    /// unless it is a single packet. A packet's attachments may fall into the next response.
     pub fn take_poll(&mut self, payload: usize, max_packets: usize) -> Vec<Frame> {
         let mut frames = Vec::new();
         let mut bytes = 0;
@@ -266,7 +264,7 @@ impl Outbox {
         frames
     }
 
-    /// Drops all but the entry whose writing has begun, which the peer must get whole.
+    /// Drops all entries except a partly written one, which the peer must receive in full.
     pub fn discard_unstarted(&mut self) {
         self.entries.truncate(usize::from(self.offset > 0));
         self.bytes = self
@@ -318,7 +316,8 @@ impl Outbox {
         keyed.collect()
     }
 
-    /// Puts `frame` in the place of the waiting entry of `key`, unless that one is half written.
+    /// Replaces the queued entry for `key` with `frame`, unless it is partly written. Returns
+    /// whether it did.
     fn replace(&mut self, key: u64, frame: &Frame) -> bool {
         let Some(seq) = self
             .conflation_index

@@ -1,9 +1,8 @@
-//! The reading half of a WebSocket: tungstenite, which a connection has only while a message is
-//! on its way.
+//! Decodes inbound WebSocket messages with pooled tungstenite contexts.
 //!
-//! Nearly every read brings whole messages. Then nothing need be remembered between two reads, and
-//! one [`Context`] serves all connections of a shard in turn. A connection keeps one for itself
-//! only from a read that ended inside a message to the one that ends the message.
+//! Nearly every read ends on a message boundary and leaves no state behind, so one `DecoderContext`
+//! serves all connections of a shard in turn. A connection keeps its own only while a message is
+//! partly received.
 
 use std::io::{self, Read, Write};
 
@@ -14,26 +13,26 @@ use tokio_tungstenite::tungstenite::{
 
 use super::{boundary::FrameBoundary, outbox::Outbox};
 
-/// What tungstenite keeps for a connection between two reads: room for the part of a frame.
+/// Initial size of tungstenite's buffer, which holds a partial frame between reads.
 const READ_BUFFER_BYTES: usize = 256;
 
-/// The close code for a message that is longer than it may be.
+/// WebSocket close code for an oversized message.
 pub(crate) const CLOSE_MESSAGE_TOO_BIG: u16 = 1009;
 
-/// What the bytes held.
+/// A decoded WebSocket message.
 pub(crate) enum WsMessage {
     /// A text message.
     Text(tungstenite::Utf8Bytes),
     /// A binary message.
     Binary(bytes::Bytes),
-    /// The peer closes.
+    /// The peer closed the WebSocket.
     Close,
-    /// The peer broke the protocol or a limit; the close code says which.
+    /// The peer violated the protocol or a limit. Holds the close code and reason.
     Invalid(u16, &'static str),
 }
 
 impl WsMessage {
-    /// Bytes of a message.
+    /// Returns the payload size in bytes.
     pub(crate) fn len(&self) -> usize {
         match self {
             WsMessage::Text(text) => text.len(),
@@ -43,21 +42,21 @@ impl WsMessage {
     }
 }
 
-/// Tungstenite's state, and where in its stream of frames it stands.
+/// Tungstenite's state and the position in the frame stream.
 struct DecoderContext {
     websocket: WebSocketContext,
     boundary: FrameBoundary,
 }
 
-/// Lends contexts to the connections of one shard.
+/// Pool of decoder contexts for the connections of one shard.
 pub(crate) struct DecoderPool {
     config: WebSocketConfig,
-    /// A context that has nothing to remember.
+    /// An idle context with no partial message.
     spare: Option<Box<DecoderContext>>,
 }
 
 impl DecoderPool {
-    /// `payload` is the largest message accepted.
+    /// Creates a pool that accepts messages of up to `payload` bytes.
     pub(crate) fn new(payload: usize) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
@@ -82,13 +81,13 @@ impl DecoderPool {
     }
 }
 
-/// One connection's part in it: nothing between messages.
+/// A connection's decoder. Holds a context only during a partial message.
 #[derive(Default)]
 pub(crate) struct Reader(Option<Box<DecoderContext>>);
 
 impl Reader {
-    /// Makes messages of bytes that were read; false if the stream ended with them or broke. What
-    /// must be answered at the WebSocket level goes into `outbox`.
+    /// Decodes `bytes` into `out`, and queues any pong or close reply in `outbox`. Returns `false`
+    /// if the stream closed or is invalid.
     pub(crate) fn decode(
         &mut self,
         pool: &mut DecoderPool,
@@ -99,7 +98,7 @@ impl Reader {
         let mut context = self.0.take().unwrap_or_else(|| pool.acquire());
         context.boundary.advance(bytes);
         if !context.read(bytes, outbox, out) {
-            // What it left behind serves nobody.
+            // Drop the context, which cannot be reused.
             return false;
         }
         if context.boundary.is_between_messages() {
@@ -112,7 +111,7 @@ impl Reader {
 }
 
 impl DecoderContext {
-    /// False if the stream ended or broke.
+    /// Decodes `bytes` into `out`. Returns `false` if the stream closed or is invalid.
     fn read(&mut self, bytes: &[u8], outbox: &mut Outbox, out: &mut Vec<WsMessage>) -> bool {
         let mut stream = MemoryStream {
             unread: bytes,
@@ -123,7 +122,7 @@ impl DecoderContext {
                 Ok(Message::Text(text)) => out.push(WsMessage::Text(text)),
                 Ok(Message::Binary(bytes)) => out.push(WsMessage::Binary(bytes)),
                 Ok(Message::Ping(_)) => {
-                    // The pong is written by the flush; a failed one shows at the next read.
+                    // The flush writes the pong; a failure shows up at the next read.
                     let _ = self.websocket.flush(&mut stream);
                 }
                 Ok(Message::Pong(_) | Message::Frame(_)) => {}
@@ -148,7 +147,7 @@ impl DecoderContext {
     }
 }
 
-/// Bytes that were read, as tungstenite takes them, and the place where its answers go.
+/// In-memory stream that feeds bytes to tungstenite and captures its replies.
 struct MemoryStream<'a> {
     unread: &'a [u8],
     written: Vec<u8>,
@@ -191,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// A masked frame of a client.
+    /// Builds a masked client frame.
     fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame = vec![first];
         match payload.len() {
@@ -266,7 +265,7 @@ mod tests {
     }
 
     proptest! {
-        /// However two streams are cut into reads, and whoever reads in between.
+        /// Splits two streams into arbitrary reads and interleaves them.
         #[test]
         fn streams_that_share_contexts_do_not_mix(
             sizes in proptest::collection::vec(0usize..300, 1..12),

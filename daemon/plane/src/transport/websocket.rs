@@ -1,8 +1,8 @@
-//! A WebSocket as a shard holds it: the stream, TLS if any, and its place in `reader`.
+//! A shard's WebSocket: the stream, optional TLS, and its decoder.
 //!
-//! Reading goes through one buffer that all connections of a shard share, so that an idle
-//! connection keeps none. Writing goes past tungstenite: frames are encoded once for all
-//! receivers, and what tungstenite itself wants to say (pong, close) joins the same outbox.
+//! All of a shard's connections share one read buffer, so an idle connection has none. Writes
+//! bypass tungstenite, because frames are encoded once for all recipients. Tungstenite's own pong
+//! and close frames go through the same outbox.
 
 use std::{
     io::{self, IoSlice, Read, Write},
@@ -27,14 +27,14 @@ use super::{
 };
 use crate::protocol::frame::close_frame;
 
-/// Frames in one vectored write.
+/// Maximum number of frames in one vectored write.
 const MAX_IO_SLICES: usize = 64;
 
-/// A stream of this shard's runtime, or one that is registered with none.
+/// A TCP stream that may or may not be registered with a runtime.
 pub enum Stream {
-    /// Registered here.
+    /// Registered with the current shard's runtime.
     Registered(TcpStream),
-    /// On its way between two shards.
+    /// Not registered, so that it can move between shards.
     Unregistered(std::net::TcpStream),
 }
 
@@ -47,8 +47,8 @@ impl Stream {
     }
 }
 
-/// A local pair: one end for here, the other in the place of a client's stream. A shard does with
-/// that only what any connected socket can.
+/// Creates a Unix socket pair. The second end stands in for a client's TCP stream, which works
+/// because a shard uses only generic socket operations.
 pub fn pair() -> io::Result<(UnixStream, std::net::TcpStream)> {
     let (end, other) = std::os::unix::net::UnixStream::pair()?;
     for socket in [&end, &other] {
@@ -57,56 +57,56 @@ pub fn pair() -> io::Result<(UnixStream, std::net::TcpStream)> {
     Ok((UnixStream::from_std(end)?, OwnedFd::from(other).into()))
 }
 
-/// A WebSocket that no connection has yet.
+/// A WebSocket that is not yet attached to a connection.
 pub struct DetachedWebSocket {
     /// The TCP stream; non-blocking.
     pub stream: Stream,
     /// TLS state.
     pub tls: Option<Box<ServerConnection>>,
-    /// Bytes that came with the upgrade request.
+    /// Bytes that were read along with the upgrade request.
     pub read_ahead: Vec<u8>,
 }
 
-/// A WebSocket of a shard.
+/// A WebSocket that is attached to a connection on this shard.
 pub(crate) struct WebSocket {
-    /// Tells two WebSockets of one connection apart.
+    /// Distinguishes the WebSockets of one connection.
     pub(crate) id: u64,
     stream: TcpStream,
     tls: Option<Box<ServerConnection>>,
     reader: Reader,
-    /// The task that reads it.
+    /// Waker of the reader task.
     waker: Option<Waker>,
-    /// Whether the kernel refused to take more.
+    /// Whether the last write would have blocked.
     blocked: bool,
-    /// Whether a close frame was queued; there may be only one.
+    /// Whether a close frame was queued. Only one may be sent.
     closing: bool,
-    /// What was decrypted and read before the upgrade; `None` once it has been looked at.
+    /// Plaintext that was read before the upgrade; `None` once decoded.
     read_ahead: Option<Vec<u8>>,
 }
 
-/// What a look at the stream showed.
+/// The result of one read attempt.
 pub(crate) enum ReadStep {
-    /// So many bytes were put into the shared buffer.
+    /// This many bytes were read into the shared buffer.
     Bytes(usize),
-    /// Nothing was read; messages that had come before were handled.
+    /// Nothing was read; messages were decoded from the read-ahead bytes.
     Buffered,
-    /// The peer is done, or the stream broke.
+    /// The stream ended or failed.
     End,
 }
 
-/// What became of a write.
+/// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteStatus {
-    /// Everything is with the kernel.
+    /// The kernel accepted all queued bytes.
     Complete,
-    /// The kernel takes no more for now.
+    /// The socket's send buffer is full.
     Blocked,
-    /// The stream broke.
+    /// The stream failed.
     Broken,
 }
 
 impl DetachedWebSocket {
-    /// Lets this shard's runtime go of the stream, so that it can move to another shard's.
+    /// Deregisters the stream from this shard's runtime, so that it can move to another shard.
     pub fn deregister(self) -> io::Result<Self> {
         let stream = match self.stream {
             Stream::Registered(stream) => Stream::Unregistered(stream.into_std()?),
@@ -117,7 +117,7 @@ impl DetachedWebSocket {
 }
 
 impl WebSocket {
-    /// Takes a stream over on this shard's runtime.
+    /// Registers a detached WebSocket with this shard's runtime.
     pub(crate) fn attach(id: u64, detached: DetachedWebSocket) -> io::Result<Self> {
         Ok(Self {
             id,
@@ -131,36 +131,36 @@ impl WebSocket {
         })
     }
 
-    /// Whether the kernel refused to take more.
+    /// Returns whether the socket's send buffer is full.
     pub(crate) fn is_blocked(&self) -> bool {
         self.blocked
     }
 
-    /// Queues a close frame, unless one was queued before.
+    /// Queues a close frame, unless one was already queued.
     pub(crate) fn close(&mut self, outbox: &mut Outbox, code: u16, reason: &str) {
         if !std::mem::replace(&mut self.closing, true) {
             outbox.push_control(close_frame(code, reason));
         }
     }
 
-    /// Whether a close frame was queued: nothing may follow it.
+    /// Returns whether a close frame was queued, after which nothing may be sent.
     pub(crate) fn is_closing(&self) -> bool {
         self.closing
     }
 
-    /// The peer has closed and tungstenite has answered it.
+    /// Records that the peer closed and tungstenite has queued its reply.
     pub(crate) fn mark_closed_by_peer(&mut self) {
         self.closing = true;
     }
 
-    /// Wakes the task that reads, so that it sees what changed.
+    /// Wakes the reader task, so that it notices a state change.
     pub(crate) fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
 
-    /// Whether a blocked stream takes bytes again. Remembers the task to wake.
+    /// Registers the task's waker, and returns whether a blocked stream has become writable.
     pub(crate) fn poll_unblocked(&mut self, cx: &mut Context<'_>) -> bool {
         if !self
             .waker
@@ -188,7 +188,8 @@ impl WebSocket {
         }
     }
 
-    /// Makes messages of what came along with the upgrade request; false if that is done.
+    /// Decodes the bytes that arrived with the upgrade request. Returns whether they held any
+    /// messages.
     pub(crate) fn decode_read_ahead(
         &mut self,
         pool: &mut DecoderPool,
@@ -199,7 +200,7 @@ impl WebSocket {
             return false;
         };
         if let Some(tls) = &mut self.tls {
-            // What is not decrypted yet follows with the next read.
+            // Anything not yet decrypted follows with the next read.
             let _ = tls.reader().read_to_end(&mut ahead);
         }
         if !ahead.is_empty() {
@@ -211,8 +212,7 @@ impl WebSocket {
         !out.is_empty()
     }
 
-    /// Makes messages of bytes that were read. What must be answered at the WebSocket level goes
-    /// into `outbox`.
+    /// Decrypts and decodes `bytes` into `out`, and queues any pong or close reply in `outbox`.
     pub(crate) fn receive(
         &mut self,
         bytes: &[u8],
@@ -221,7 +221,8 @@ impl WebSocket {
         out: &mut Vec<WsMessage>,
     ) {
         self.decode(bytes, pool, outbox, out);
-        // tungstenite has queued its answer: what the packets before it lead to comes too late.
+        // Tungstenite has already queued its close reply, so replies to the preceding packets can
+        // no longer be sent.
         self.closing |= out
             .iter()
             .any(|message| matches!(message, WsMessage::Close));
@@ -263,7 +264,7 @@ impl WebSocket {
         }
     }
 
-    /// Writes what waits until it is gone or the kernel refuses.
+    /// Writes the outbox until it is empty or the socket would block.
     pub(crate) fn write(&mut self, outbox: &mut Outbox) -> WriteStatus {
         let result = if self.tls.is_some() {
             self.write_encrypted(outbox)
@@ -317,13 +318,13 @@ impl WebSocket {
         }
     }
 
-    /// Ready once the peer has said something more, or has gone.
+    /// Waits until the peer sends more data or closes.
     pub(crate) async fn wait_for_input(&self) {
         let _ = self.stream.peek(&mut [0]).await;
     }
 
-    /// Says goodbye: the rest of the outbox, the end of the stream, then waits for the peer's end.
-    /// A stream closed with bytes unread would be reset and the last words lost.
+    /// Writes the rest of the outbox, shuts down the write half, and reads until the peer closes.
+    /// Closing with unread bytes would reset the stream and lose the final frames.
     pub(crate) async fn finish(mut self, mut outbox: Outbox) {
         while self.write(&mut outbox) == WriteStatus::Blocked {
             self.blocked = false;
@@ -354,13 +355,14 @@ impl WebSocket {
     }
 }
 
-/// The non-blocking stream as bytes are written to it: straight to the kernel. What tokio knows of
-/// the stream stands elsewhere in memory, and is looked at only when the kernel takes no more.
+/// Writes to a non-blocking stream with direct system calls. Tokio's readiness state would cost a
+/// cache miss, so it is consulted only when a write would block.
 struct DirectWriter<'a>(&'a TcpStream);
 
 impl DirectWriter<'_> {
-    /// If the stream is full, it is tried again under tokio's eyes, which then waits for the kernel to say otherwise.
-    /// Merely to tell tokio would not do: the shard's thread may have heard of room since, while another one sends.
+    /// Calls `send`, and on `EAGAIN` retries through `try_io`, so that tokio waits for writability.
+    /// Only clearing the readiness would be a race: during an inline delivery, the shard's thread
+    /// may already have seen the socket become writable.
     fn send(&self, mut send: impl FnMut() -> Result<usize, Errno>) -> io::Result<usize> {
         match send() {
             Err(Errno::AGAIN) => self.0.try_io(Interest::WRITABLE, || Ok(send()?)),

@@ -1,46 +1,48 @@
-//! When the CA wants a certificate renewed (ARI, RFC 9773): at once if it is about to be revoked.
+//! ACME Renewal Information (ARI, RFC 9773): the CA suggests when to renew, for example immediately
+//! before a revocation.
 
 use super::{DAY, HOUR};
 
-/// Between two questions, whatever the CA says (section 4.3.2).
+/// Minimum and maximum time between polls, regardless of `Retry-After` (section 4.3.2).
 const POLL_INTERVAL_RANGE_SECS: (i64, i64) = (60, DAY);
 
-/// The pause after an error that will not pass soon (section 4.3.3).
+/// Retry delay after a long-term error (section 4.3.3).
 pub(in super::super) const LONG_RETRY_SECS: i64 = 6 * HOUR;
 
-/// Pauses after one that may pass; after further ones it is [`LONG`].
+/// Exponential backoff after transient errors. Further failures wait [`LONG_RETRY_SECS`].
 const TRANSIENT_BACKOFF_SECS: [i64; 5] = [60, 2 * 60, 4 * 60, 8 * 60, 16 * 60];
 
-/// What the CA said.
+/// A renewal information response from the CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in super::super) struct RenewalInfo {
-    /// The time that it suggests, from and until.
+    /// Start and end of the suggested renewal window.
     pub(in super::super) window: (i64, i64),
-    /// A page that explains it.
+    /// URL that explains the suggested window.
     pub(in super::super) explanation_url: Option<String>,
-    /// In how many seconds it is to be asked again.
+    /// Seconds until the CA wants to be polled again.
     pub(in super::super) retry_after_secs: i64,
 }
 
-/// What is known of it.
+/// The current renewal suggestion and the polling schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct AriState {
-    /// What it said last.
+    /// The most recently suggested window.
     pub(in super::super) window: Option<(i64, i64)>,
-    /// A moment of that.
+    /// Renewal time chosen within `window`.
     pub(super) renew_at: Option<i64>,
-    /// A page that explains it.
+    /// URL that explains the suggested window.
     pub(in super::super) explanation_url: Option<String>,
-    /// When it is asked again.
+    /// Time of the next poll.
     pub(in super::super) next_poll_at: i64,
-    /// Questions in a row that were not answered.
+    /// Number of consecutive failed polls.
     failures: usize,
 }
 
 impl AriState {
-    /// The CA has answered. `draw` is random, and the same for each answer about one certificate: what
-    /// is drawn anew at each start, or whenever the CA moves the time a little, would come early too
-    /// often.
+    /// Returns the state after a successful poll.
+    ///
+    /// `jitter_seed` is random but fixed per certificate. Drawing a new time after every restart or
+    /// small shift of the window would bias renewals towards being early.
     pub(in super::super) fn updated(
         self,
         renewal_info: RenewalInfo,
@@ -49,7 +51,7 @@ impl AriState {
     ) -> Self {
         let (from, until) = renewal_info.window;
         if until <= from {
-            // As good as no answer (section 4.2).
+            // An empty window is treated as a failed poll (section 4.2).
             return self.after_failure(false, 0, now);
         }
         let width = u128::from(from.abs_diff(until));
@@ -66,8 +68,7 @@ impl AriState {
         }
     }
 
-    /// There was no answer, and the CA wants to be left alone for `rest` seconds. What it said before
-    /// still counts.
+    /// Returns the state after a failed poll. The previous suggestion stays in effect.
     pub(in super::super) fn after_failure(
         self,
         is_transient: bool,
@@ -151,7 +152,7 @@ mod tests {
             delays,
             [60, 120, 240, 480, 960, LONG_RETRY_SECS, LONG_RETRY_SECS]
         );
-        // What it said is not forgotten.
+        // The last suggestion survives failures.
         assert_eq!(advice.renew_at, Some(10));
         assert_eq!(
             AriState::default().after_failure(false, 0, 0).next_poll_at,
@@ -163,7 +164,7 @@ mod tests {
                 .next_poll_at,
             7000
         );
-        // Section 4.2: such a window is as good as no answer.
+        // Section 4.2: an empty window is treated as a failed poll.
         let unchanged = advice.updated(renewal_info((30, 30), 60), 0, 0);
         assert_eq!(
             (unchanged.renew_at, unchanged.next_poll_at),

@@ -1,4 +1,4 @@
-//! What comes next for an order that is under way (RFC 8555, section 7.1.6).
+//! Next step and poll delay for a pending order (RFC 8555, section 7.1.6).
 
 use std::time::Duration;
 
@@ -6,29 +6,29 @@ use instant_acme::OrderStatus;
 
 use super::{DAY, HOUR};
 
-/// How long the node stays with an order. It comes again later if the CA needs longer.
+/// Duration of active polling. If the CA needs longer, the order is polled in the background.
 const ACTIVE_POLL_DURATION: Duration = Duration::from_secs(180);
 
-/// The shortest and the longest pause in that time, if the CA names none.
+/// Minimum and maximum delay between active polls when the CA sends no `Retry-After`.
 const POLL_BACKOFF_RANGE: (Duration, Duration) =
     (Duration::from_millis(250), Duration::from_secs(30));
 
-/// What to do.
+/// Next action for an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum Step {
-    /// Show that the domains lead here, and say so.
+    /// Publish the challenge responses and ask the CA to validate them.
     SubmitChallenges,
-    /// Hand in what the certificate is to be made of.
+    /// Submit the certificate signing request.
     Finalize,
-    /// The CA has something to do.
+    /// Wait for the CA.
     Wait,
-    /// The certificate is there.
+    /// Download the issued certificate.
     FetchCertificate,
-    /// There will be none.
+    /// Abandon the invalid order.
     GiveUp,
 }
 
-/// What an order's state asks for.
+/// Returns the action that an order's status calls for.
 pub(in super::super) fn next_step(status: OrderStatus, challenges_submitted: bool) -> Step {
     match status {
         OrderStatus::Pending if challenges_submitted => Step::Wait,
@@ -40,8 +40,10 @@ pub(in super::super) fn next_step(status: OrderStatus, challenges_submitted: boo
     }
 }
 
-/// How long to wait for the next look, after so much of a visit; `None` if that is not worth staying.
-/// `told` is what the CA wants, in seconds.
+/// Returns the delay before the next active poll, or `None` if it would exceed
+/// `ACTIVE_POLL_DURATION`.
+///
+/// `retry_after` is in seconds.
 pub(in super::super) fn poll_delay(
     elapsed: Duration,
     retry_after: Option<i64>,
@@ -54,35 +56,35 @@ pub(in super::super) fn poll_delay(
     (elapsed.saturating_add(poll_delay) <= ACTIVE_POLL_DURATION).then_some(poll_delay)
 }
 
-/// How many seconds to stay away from an order of this age.
+/// Returns the delay before the next background poll of an order that is `age` seconds old.
 pub(in super::super) fn background_poll_delay_secs(age: i64, retry_after: Option<i64>) -> i64 {
     let backoff = (age / 8).clamp(60, HOUR);
     retry_after.map_or(backoff, |retry_after| retry_after.clamp(60, DAY))
 }
 
-/// How long an order is followed: until the CA forgets it, by its own word, or for a week, as long as
-/// Let's Encrypt keeps one. Never less than a day: clocks differ.
+/// Returns when to abandon an order: at the expiry that the CA reports, or else after a week, as at
+/// Let's Encrypt. The minimum is one day, to allow for clock skew.
 pub(in super::super) fn expires_at(created_at: i64, reported_expiry: Option<i64>) -> i64 {
     reported_expiry
         .unwrap_or(created_at + 7 * DAY)
         .max(created_at + DAY)
 }
 
-/// Whether the same request may be answered otherwise a little later. `kind` is the problem's type
-/// (section 6.7) without what stands before it.
+/// Returns whether an error is worth retrying. `kind` is the problem type (section 6.7) without its
+/// URN prefix.
 pub(in super::super) fn is_transient(status: u16, kind: &str) -> bool {
     const TRANSIENT_PROBLEMS: [&str; 4] =
         ["badNonce", "orderNotReady", "rateLimited", "serverInternal"];
     status >= 500 || matches!(status, 408 | 425 | 429) || TRANSIENT_PROBLEMS.contains(&kind)
 }
 
-/// Whether the CA has no such order, or not for this account.
+/// Returns whether an error means that the order does not exist for this account.
 pub(in super::super) fn is_order_not_found(status: u16, kind: &str) -> bool {
     const NOT_FOUND_PROBLEMS: [&str; 3] = ["accountDoesNotExist", "malformed", "unauthorized"];
     matches!(status, 404 | 410) || NOT_FOUND_PROBLEMS.contains(&kind)
 }
 
-/// Whether the CA wants another key for the certificate.
+/// Returns whether an error means that the certificate needs a different key.
 pub(in super::super) fn is_key_rejected(kind: &str) -> bool {
     matches!(kind, "badCSR" | "badPublicKey")
 }
@@ -100,7 +102,7 @@ mod tests {
             Step::SubmitChallenges
         );
         assert_eq!(next_step(OrderStatus::Pending, true), Step::Wait);
-        // After a restart it may stand anywhere.
+        // After a restart, the order may be in any state.
         for challenges_submitted in [false, true] {
             assert_eq!(
                 next_step(OrderStatus::Ready, challenges_submitted),
@@ -150,7 +152,7 @@ mod tests {
     fn order_expiry_follows_ca_with_one_day_minimum() {
         assert_eq!(expires_at(1000, None), 1000 + 7 * DAY);
         assert_eq!(expires_at(1000, Some(30 * DAY)), 30 * DAY);
-        // By this node's clock it ended years ago.
+        // By the local clock, the order expired years ago.
         assert_eq!(expires_at(5000 * DAY, Some(30 * DAY)), 5001 * DAY);
     }
 
@@ -161,7 +163,7 @@ mod tests {
             (403, "orderNotReady"),
             (429, "rateLimited"),
             (500, "serverInternal"),
-            // What stands in front of the CA knows none of its types.
+            // A proxy in front of the CA sends no problem type.
             (503, ""),
         ] {
             assert!(is_transient(status, kind), "{status} {kind}");

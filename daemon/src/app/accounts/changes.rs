@@ -1,9 +1,11 @@
-//! The one way in which sessions come and go. [`Accounts::begin`] keeps a session, and has the other
-//! nodes and the sockets under it hear of it; [`Accounts::end`] forgets some, and what it returns goes to
-//! [`Accounts::tell_ended`].
+//! The single path through which sessions are created and revoked.
 //!
-//! **Invariant:** nothing else puts a session into the store or takes one out, but for what other nodes
-//! say of theirs (`relay`).
+//! [`Accounts::store_session`] stores a session and notifies peers and its sockets.
+//! [`Accounts::apply_revocation`] removes sessions from the store, and its result must be passed to
+//! [`Accounts::broadcast_revocation`].
+//!
+//! **Invariant:** nothing else adds or removes stored sessions, except replication from other nodes
+//! (`relay`).
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,29 +19,31 @@ use crate::{
     relay::{EndedSessions, Relay},
 };
 
-/// How long a revocation is kept beyond the expiry of its sessions. Covers clocks that differ, and a node that
-/// extended a session and was replaced before it could tell anyone.
+/// Time for which a tombstone is kept after its sessions expire. Allows for clock skew, and for a
+/// node that extended a session and was replaced before replicating that.
 const TOMBSTONE_GRACE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Sessions that have ended, with their sockets.
+/// Result of revoking sessions and disconnecting their sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevokedSessions {
-    /// Those that this node knew.
+    /// Revoked sessions that this node knew of.
     pub sessions: Vec<Session>,
-    /// Nodes that did not answer. They are told again until they do, and end the sessions then.
+    /// Nodes that did not respond. The revocation is retried until they do.
     pub unreachable_nodes: Vec<Arc<str>>,
 }
 
 impl Accounts {
-    /// Makes a session. The task ends once all nodes that answer know it, and sockets that lived under
-    /// an earlier one of its id live as long as it does. `replaced` is that earlier one.
+    /// Stores a session. `replaced` is the previous session with the same id, if any.
+    ///
+    /// The returned task completes once all reachable nodes have the session and its existing
+    /// sockets have the new expiry.
     pub(super) async fn store_session(
         &self,
         session: Session,
         replaced: Option<Session>,
     ) -> Result<(Session, JoinHandle<()>), StoreError> {
         let stored = self.0.store.put_session(session).await?;
-        // A node that is away must not bring back a version that outlasts this one.
+        // Revoke the longer-lived version, so that an unreachable node cannot bring it back.
         let superseded = match replaced.filter(|it| it.expires_ms > stored.expires_ms) {
             Some(longer) if self.0.is_clustered => Some(
                 self.apply_revocation(Revocation::for_session(&longer))
@@ -59,7 +63,7 @@ impl Accounts {
         Ok((stored, replication))
     }
 
-    /// Ends sessions; remembered where other nodes may have copies.
+    /// Removes sessions from the store, leaving a tombstone if other nodes may have copies.
     pub(super) async fn apply_revocation(
         &self,
         mut revocation: Revocation,
@@ -77,8 +81,11 @@ impl Accounts {
         })
     }
 
-    /// Returns when a revocation may be forgotten: after every session that it ends has expired, wherever a copy
-    /// is. Only if it is about one session and no node is missing is that expiry known.
+    /// Returns when a tombstone may be dropped: after every copy of the revoked sessions has
+    /// expired.
+    ///
+    /// That time is known only for a single session while all nodes are reachable. Otherwise the
+    /// maximum TTL is assumed.
     fn tombstone_expiry(&self, revocation: &Revocation) -> u64 {
         let sees_all = self.0.relay.as_ref().is_some_and(|it| it.sees_all_nodes());
         let last_expiry_ms = match revocation.session.is_some() && sees_all {
@@ -90,7 +97,7 @@ impl Accounts {
         last_expiry_ms.saturating_add(TOMBSTONE_GRACE.as_millis() as u64)
     }
 
-    /// Ends the sockets that live under sessions which have ended, on all nodes.
+    /// Disconnects the sockets of revoked sessions on all nodes.
     pub(super) async fn broadcast_revocation(&self, ended: EndedSessions) -> RevokedSessions {
         let sessions = ended.sessions.clone();
         let unreachable_nodes = match self.running_node() {
@@ -103,7 +110,7 @@ impl Accounts {
         }
     }
 
-    /// The node that runs, if one does.
+    /// Returns the relay and the local node, or `None` if no node is running.
     fn running_node(&self) -> Option<(Arc<Relay>, Arc<LocalNode>)> {
         let relay = self.0.relay.clone()?;
         let local = relay.local()?;
@@ -111,7 +118,7 @@ impl Accounts {
     }
 }
 
-/// Does something in a task of its own: once begun it is finished, whether or not the caller waits.
+/// Runs `work` in its own task, so that it completes even if the caller is cancelled.
 pub(super) async fn run_to_completion<T: Send + 'static>(
     work: impl Future<Output = Result<T, AccountError>> + Send + 'static,
 ) -> Result<T, AccountError> {
@@ -119,7 +126,7 @@ pub(super) async fn run_to_completion<T: Send + 'static>(
         Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The node stops.
+            // The runtime is shutting down.
             Err(_) => Err(AccountError::Busy),
         },
     }

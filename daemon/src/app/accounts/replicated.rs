@@ -1,4 +1,4 @@
-//! The effects of other nodes' changes to users, admins, API keys and cookie secrets.
+//! Applies the side effects of other nodes' changes to users, admins, API keys and cookie secrets.
 
 use std::sync::Arc;
 
@@ -41,8 +41,9 @@ impl Accounts {
         Ok(())
     }
 
-    /// Ends the sessions that were made after another node changed the user's password or removed the user, and
-    /// before this node learned of it. That node's revocation covers only the earlier ones.
+    /// Revokes sessions that were created after another node changed the user's password or removed
+    /// the user, but before this node learned of it. That node's revocation covers only earlier
+    /// sessions.
     async fn revoke_late_logins(&self, user: &str, since_ms: u64) -> Result<(), StoreError> {
         let mut all_ended = Vec::new();
         {
@@ -58,7 +59,8 @@ impl Accounts {
         }
         for ended in all_ended {
             let this = self.clone();
-            // The peer that waits for this is among those that are told.
+            // Spawned to avoid a deadlock: the broadcast goes to the peer that is waiting for this
+            // call.
             tokio::spawn(async move { this.broadcast_revocation(ended).await });
         }
         Ok(())
@@ -69,7 +71,7 @@ impl Accounts {
         let _changes = self.0.write_lock.lock().await;
         if self.0.keyring.load().is_generated() {
             let keyring = secrets::load_or_generate(&self.0.store, self.0.relay.as_ref()).await?;
-            // A reload may have come in between.
+            // A reload may have configured secrets in the meantime.
             if self.0.keyring.load().is_generated() {
                 self.0.keyring.replace(keyring);
             }

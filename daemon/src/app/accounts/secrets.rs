@@ -1,8 +1,8 @@
-//! The secrets that sign cookies when none is configured.
+//! Generated cookie secrets, used when none are configured.
 //!
-//! They are a set that only grows. Nodes that meet keep all of each other's, so that every cookie stays valid,
-//! and sign with the same one. A new node of a cluster generates one only if it has none after its first
-//! synchronization, so that the set does not grow as nodes are replaced.
+//! The secrets form a grow-only set. Nodes merge their sets, so that every cookie stays valid, and
+//! all sign with the same secret. A new cluster node generates one only if it has none after its
+//! first synchronization, so the set does not grow as nodes are replaced.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use tidings_storage::{AccountTable, Store, StoreError};
 
 use crate::{app::cookie::Keyring, random, relay::Relay};
 
-/// Name of the single value in which earlier releases kept their secret.
+/// Metadata key under which earlier releases stored their single secret.
 const LEGACY_SECRET_KEY: &str = "cookie-secret";
 
 /// Adds the secret of an earlier release to the set.
@@ -25,7 +25,8 @@ pub(super) async fn migrate_legacy_secret(store: &Store) -> Result<(), StoreErro
     }
 }
 
-/// Returns the keyring of the stored secrets. If there are none, one is generated, stored and replicated.
+/// Returns a keyring of the stored secrets. If there are none, generates, stores and replicates
+/// one.
 pub(super) async fn load_or_generate(
     store: &Store,
     relay: Option<&Arc<Relay>>,
@@ -35,7 +36,8 @@ pub(super) async fn load_or_generate(
         let fingerprint = fingerprint(&secret);
         store.put_secret(&fingerprint, &secret).await?;
         if let Some(relay) = relay.cloned() {
-            // The caller may hold a lock that a peer's push of its own secret waits for.
+            // Spawned, because the caller may hold a lock that a peer's push of its own secret is
+            // waiting for.
             tokio::spawn(async move {
                 let table = AccountTable::Secrets;
                 relay.replicate_account(table, &fingerprint).await;
@@ -45,7 +47,7 @@ pub(super) async fn load_or_generate(
     load_keyring(store).await
 }
 
-/// Returns the keyring of the stored secrets. If there are none, it has a temporary one.
+/// Returns a keyring of the stored secrets, or of one temporary secret if there are none.
 pub(super) async fn load_keyring(store: &Store) -> Result<Keyring, StoreError> {
     let mut secrets = store.secrets().await?;
     if secrets.is_empty() {

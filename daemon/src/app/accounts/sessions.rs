@@ -1,4 +1,4 @@
-//! The sessions: made by a login or by a backend, looked at, ended.
+//! Creating, listing and revoking sessions.
 
 use super::{
     AccountError, Accounts, RevokedSessions, changes::run_to_completion, invalid,
@@ -15,19 +15,19 @@ use tidings_storage::{Revocation, Session, StoreError};
 const MIN_TTL: Duration = Duration::from_secs(1);
 /// Ten years.
 pub(super) const MAX_TTL: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
-/// How many sessions are read at once to fill a page, as expired ones are passed over.
+/// Number of sessions read per store call while filling a page. Expired ones are skipped.
 const SCAN_BATCH_SIZE: usize = 256;
 
-/// A session as the HTTP API and the command line show it.
+/// A session as returned by the HTTP API and the CLI.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SessionView {
-    /// What the client connects with; as secret as a password.
+    /// Id that the client connects with. As sensitive as a password.
     #[serde(rename = "sessionID")]
     pub session_id: String,
-    /// Whose it is.
+    /// Owner of the session.
     #[serde(rename = "userId")]
     pub user_id: String,
-    /// When it ends, as RFC 3339.
+    /// Expiry in RFC 3339 format.
     pub expires: String,
 }
 
@@ -42,9 +42,11 @@ impl From<&Session> for SessionView {
 }
 
 impl Accounts {
-    /// Makes a session for any user, known here or not. With an id of the caller's own it replaces
-    /// a session of the same user, which so lasts longer or shorter; it never takes over another's.
-    /// All nodes that can be reached know it once this returns.
+    /// Creates a session for `user`, who does not need an account here.
+    ///
+    /// A caller-supplied `id` replaces the same user's session with that id, which changes its
+    /// expiry. Another user's session is never replaced. All reachable nodes have the session when
+    /// this returns.
     pub async fn create_session(
         &self,
         user: &str,
@@ -57,7 +59,7 @@ impl Accounts {
         let has_custom_id = id.is_some();
         let session = self.new_session(user, ttl, id, now_ms)?;
         if has_custom_id {
-            // It may be another node's. If that is not known, the caller's word counts.
+            // The id may exist on another node. If the lookup fails, trust the caller.
             let _ = self.find_session(&session.id).await;
         }
         let (session, replication) = {
@@ -72,12 +74,12 @@ impl Accounts {
             }
             self.store_session(session, replaced).await?
         };
-        // It has no result, and goes on without whoever waits here.
+        // The task has no result, and continues if this future is dropped.
         let _ = replication.await;
         Ok(session)
     }
 
-    /// The session of this id, unless it has ended.
+    /// Returns the session with this id, unless it has expired or been revoked.
     pub async fn session(&self, id: &str, now_ms: u64) -> Result<Session, AccountError> {
         let missing = AccountError::NotFound("session");
         if !is_valid_session_id(id) {
@@ -89,7 +91,7 @@ impl Accounts {
             .ok_or(missing)
     }
 
-    /// A user's sessions that have not ended, ordered by id.
+    /// Returns a user's unexpired sessions, ordered by id.
     pub async fn sessions_of(&self, user: &str, now_ms: u64) -> Result<Vec<Session>, AccountError> {
         validate_user_id(user)?;
         let mut sessions = self.0.store.sessions_of(user).await?;
@@ -97,8 +99,9 @@ impl Accounts {
         Ok(sessions)
     }
 
-    /// At most `limit` sessions that have not ended, those after the id `after`, ordered by id.
-    /// Fewer than `limit` are the last.
+    /// Returns up to `limit` unexpired sessions with ids after `after`, ordered by id.
+    ///
+    /// A page shorter than `limit` is the last one.
     pub async fn sessions(
         &self,
         mut after: Option<String>,
@@ -119,7 +122,7 @@ impl Accounts {
         Ok(found)
     }
 
-    /// Ends a session, whichever node made it.
+    /// Revokes a session, regardless of which node created it.
     pub async fn revoke_session(
         &self,
         id: &str,
@@ -148,7 +151,7 @@ impl Accounts {
         .await
     }
 
-    /// Ends a session if there is one and it is this user's, if one is named.
+    /// Revokes a session if it exists and, when `user` is given, belongs to that user.
     pub async fn log_out(
         &self,
         id: &str,
@@ -161,7 +164,8 @@ impl Accounts {
             Err(error) => Err(error),
         };
         match ended {
-            // Its end may be under way still: it is answered once that is kept.
+            // A concurrent revocation may still be in flight; return only once the deletion is
+            // durable.
             Err(AccountError::NotFound(_)) if is_valid_session_id(id) => {
                 Ok(self.0.store.delete_session(id).await.map(drop)?)
             }
@@ -170,7 +174,7 @@ impl Accounts {
         }
     }
 
-    /// Ends all sessions of a user.
+    /// Revokes all sessions of a user.
     pub async fn revoke_user(
         &self,
         user: &str,
@@ -204,7 +208,7 @@ impl Accounts {
         .await
     }
 
-    /// A session, whichever node made it; kept here from then on.
+    /// Looks up a session locally and then on other nodes, storing a copy if it is found there.
     async fn find_session(&self, id: &str) -> Result<Option<Session>, AccountError> {
         match &self.0.relay {
             Some(relay) => relay.session(id).await.map_err(|error| match error {

@@ -310,7 +310,7 @@ async fn tombstones_reject_copies_of_revoked_sessions() {
     for copy in [&one, &two] {
         assert!(!store.merge_session(copy.clone()).await.unwrap());
     }
-    // With the same clock, they are later than what ended the others.
+    // Even with the same timestamp, new sessions are ordered after the revocation.
     let recreated = accounts.seed_session("ann", "1", HOUR).await;
     let login = accounts.login("ann", "new", T0).await.unwrap();
     for copy in [recreated, login, bob.clone()] {
@@ -325,7 +325,7 @@ async fn tombstones_reject_copies_of_revoked_sessions() {
         .iter()
         .map(|it| it.expires_ms)
         .collect();
-    // No other node is in reach, so any may have a copy that lasts ten years.
+    // No other node is reachable, so one of them may hold a copy with the maximum TTL.
     let latest_ms = T0 + (3_650 + 7) * 24 * 3_600_000;
     assert_eq!(ends, [latest_ms; 3]);
 }

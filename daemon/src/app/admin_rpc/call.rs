@@ -1,4 +1,4 @@
-//! What can be asked about a node's accounts, and how it travels over the admin socket.
+//! Account management calls and their HTTP encoding on the admin socket.
 
 use std::borrow::Cow;
 
@@ -6,63 +6,62 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 
-/// One request about accounts. The daemon's admin socket and the command line that opens the
-/// store itself both perform it.
+/// An account management request, performed by the daemon or directly on the store by the CLI.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AdminCall {
-    /// All of them.
+    /// List all users or admins.
     ListAccounts(AccountKind),
-    /// Adds somebody.
+    /// Add a user or admin.
     AddAccount {
         kind: AccountKind,
         name: String,
         password: String,
     },
-    /// Changes a password and ends the sessions of its owner.
+    /// Change a password and revoke the account's sessions.
     SetPassword {
         kind: AccountKind,
         name: String,
         password: String,
     },
-    /// Removes somebody and ends the sessions.
+    /// Remove an account and revoke its sessions.
     RemoveAccount { kind: AccountKind, name: String },
-    /// A page of sessions.
+    /// List one page of sessions.
     ListSessions {
-        /// Only this user's.
+        /// Restricts the list to this user.
         user: Option<String>,
         after: Option<String>,
     },
-    /// Makes a session.
+    /// Create a session.
     CreateSession {
         user: String,
-        /// How many seconds it lasts, if not as long as the configuration says.
+        /// Lifetime in seconds. Defaults to `auth.session_ttl`.
         ttl: Option<u64>,
     },
-    /// Ends a session.
+    /// Revoke a session.
     RevokeSession { id: String },
-    /// All API keys.
+    /// List all API keys.
     ListKeys,
-    /// Makes an API key.
+    /// Create an API key.
     CreateKey {
-        /// What it is for.
+        /// Label that describes the key's purpose.
         name: String,
         scopes: Vec<String>,
     },
-    /// Ends an API key.
+    /// Revoke an API key.
     RevokeKey { id: String },
 }
 
-/// Whose accounts are meant.
+/// Kind of account that a call applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AccountKind {
-    /// The clients'.
+    /// Users who log in as clients.
     Users,
-    /// Of those who may use the admin page.
+    /// Users of the admin page.
     Admins,
 }
 
 impl AccountKind {
-    /// What they are called in paths and in answers.
+    /// Returns the name used in paths and responses.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Users => "users",
@@ -78,18 +77,18 @@ impl AccountKind {
     }
 }
 
-/// Why a request over the admin socket is no [`AdminCall`].
+/// Error from decoding an [`AdminCall`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    /// No such route.
+    /// The route does not exist.
     #[error("there is no {0}")]
     NotFound(String),
-    /// The body lacks something.
+    /// The body does not have the expected shape.
     #[error("the body must be {0}")]
     InvalidBody(&'static str),
 }
 
-/// All but the unreserved characters of RFC 3986.
+/// Characters to percent-encode: all but the unreserved characters of RFC 3986.
 pub(crate) const URL_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -97,7 +96,7 @@ pub(crate) const URL_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 impl AdminCall {
-    /// The HTTP method, the path with its query, and the body.
+    /// Encodes the call as an HTTP method, a path with query, and an optional body.
     pub(crate) fn to_http(&self) -> (&'static str, String, Option<Value>) {
         match self {
             Self::ListAccounts(kind) => ("GET", format!("/admin/{}", kind.name()), None),
@@ -142,7 +141,8 @@ impl AdminCall {
         }
     }
 
-    /// Whether it changes what nodes of earlier releases do not share: users, admins and keys.
+    /// Returns whether the call changes users, admins or keys, which older releases do not
+    /// replicate.
     pub(super) fn changes_accounts_or_keys(&self) -> bool {
         match self {
             Self::AddAccount { .. }
@@ -158,7 +158,7 @@ impl AdminCall {
         }
     }
 
-    /// The call that a request over the admin socket makes. `path` may have a query.
+    /// Decodes a call from an HTTP request. `path` may include a query.
     pub(crate) fn from_http(method: &str, path: &str, body: &[u8]) -> Result<Self, CallError> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let segments: Vec<_> = path.split('/').map(unescape).collect();
@@ -240,7 +240,7 @@ struct KeyBody {
     scopes: Vec<String>,
 }
 
-/// What is no JSON object has no members; `needed` says what it lacks.
+/// Parses a JSON object body. Any other input is treated as an empty object.
 fn parse_body<T: DeserializeOwned>(
     body: &[u8],
     expected_shape: &'static str,

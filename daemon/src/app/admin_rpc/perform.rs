@@ -1,4 +1,4 @@
-//! What each call does to the accounts, wherever they are.
+//! Executes an `AdminCall` against the accounts.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::app::{
     keys::{Scope, Scopes, invalid_scopes},
 };
 
-/// Says in an answer that nodes of an earlier release know nothing of it.
+/// Response field that is set when peers on an older release did not receive the change.
 pub(crate) const THIS_NODE_ONLY_FIELD: &str = "thisNodeOnly";
 
-/// Sessions in one answer.
+/// Maximum number of sessions per response.
 const SESSION_PAGE_SIZE: usize = 500;
 
-/// Performs a call, and returns the answer.
+/// Performs a call and returns its JSON response.
 pub(crate) async fn perform(
     accounts: &Accounts,
     call: AdminCall,
@@ -120,7 +120,8 @@ fn session_views(sessions: &[Session]) -> Vec<SessionView> {
     sessions.iter().map(SessionView::from).collect()
 }
 
-/// A scope that does not exist is refused: left out, it would be missed later.
+/// Parses scope names. An unknown name is an error, since ignoring it would silently weaken the
+/// key.
 fn parse_scopes(names: &[String]) -> Result<Scopes, AccountError> {
     let scopes: Option<Scopes> = names.iter().map(|name| Scope::from_name(name)).collect();
     scopes.map_or_else(invalid_scopes, Ok)

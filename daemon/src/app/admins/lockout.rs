@@ -1,8 +1,8 @@
-//! Failed logins of names and addresses, and how long the next attempt has to wait. Pure.
+//! PURE: login lockouts with exponential backoff, per name and per address.
 //!
-//! Names and addresses share so many places, by a hash that nobody outside can compute. So nothing
-//! that waits can be pushed out by filling memory up, and a name that somebody has is not told from
-//! others. Two that share a place also share their wait.
+//! Failures are counted in a fixed number of buckets, indexed by a randomly keyed hash. An attacker
+//! therefore cannot evict a lockout by exhausting memory, and existing names behave like unknown
+//! ones. Keys that collide share their backoff.
 
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::{IpAddr, Ipv4Addr};
@@ -10,25 +10,25 @@ use std::time::Duration;
 
 use crate::limits::{IpPrefix, RetryAfter};
 
-/// Failures of one name that cost no wait.
+/// Failed attempts per name before backoff starts.
 const FREE_ATTEMPTS_PER_NAME: u32 = 5;
 
-/// The same of one address, which several people may share: all who come through a tunnel do.
+/// Failed attempts per address before backoff starts. Higher, as everyone behind a tunnel shares
+/// one.
 const FREE_ATTEMPTS_PER_NET: u32 = 20;
 
-/// The first wait; it doubles with each further failure.
+/// Initial backoff, which doubles with each further failure.
 const INITIAL_BACKOFF_MS: u64 = 1_000;
 
-/// The longest wait.
 const MAX_BACKOFF_MS: u64 = 15 * 60_000;
 
-/// After so long without an attempt all is forgotten.
+/// Time without attempts after which the failure count is reset.
 const FAILURE_TTL_MS: u64 = 60 * 60_000;
 
-/// Places for names, and for addresses, of 16 bytes each.
+/// Number of 16-byte buckets in each of the two tables.
 const BUCKET_COUNT: usize = 8192;
 
-/// The failures of this node's admin page.
+/// Failed logins to this node's admin page, by name and by network.
 #[derive(Debug)]
 pub(super) struct Lockouts {
     names: FailureTable,
@@ -45,18 +45,18 @@ struct FailureTable {
 #[derive(Clone, Copy, Debug, Default)]
 struct Failures {
     count: u32,
-    /// The latest attempt that was let through.
+    /// Time of the last attempt that was not locked out.
     last_attempt_ms: u64,
-    /// Whether somebody was refused since.
+    /// Whether an attempt has been rejected since then.
     is_reported: bool,
 }
 
-/// An attempt is not looked at.
+/// Rejection of a login attempt because of earlier failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lockout {
-    /// How long the next has to wait.
+    /// Time until the next attempt is allowed.
     pub retry_after: RetryAfter,
-    /// Whether it is the first that this wait refuses; the others are not worth a line of a log.
+    /// Whether this is the first rejection of this lockout. Later ones are not worth logging.
     pub is_first: bool,
 }
 
@@ -70,8 +70,8 @@ impl Default for Lockouts {
 }
 
 impl Lockouts {
-    /// Lets an attempt through and counts it as failed, or says how long to wait. One that has to
-    /// wait does not count.
+    /// Allows an attempt and counts it as failed, or returns the remaining lockout. Rejected
+    /// attempts are not counted.
     pub(super) fn try_attempt(
         &mut self,
         name: &str,
@@ -95,26 +95,27 @@ impl Lockouts {
         Ok(())
     }
 
-    /// The attempt did not fail. What was counted of the name is forgotten; of the address only
-    /// this attempt, so that nobody covers up guesses by logging in between.
+    /// Records a successful login. Resets the name's failures, but refunds only this attempt to the
+    /// address, so that an attacker cannot hide guesses by logging in between them.
     pub(super) fn record_success(&mut self, name: &str, from: IpAddr) {
         self.reset_name(name);
         self.nets.bucket(&net(from)).refund();
     }
 
-    /// The attempt was not looked at.
+    /// Refunds an attempt whose password was not checked.
     pub(super) fn refund_attempt(&mut self, name: &str, from: IpAddr) {
         self.names.bucket(name).refund();
         self.nets.bucket(&net(from)).refund();
     }
 
-    /// Nobody has to wait for what was guessed of a name.
+    /// Clears the failures of a name.
     pub(super) fn reset_name(&mut self, name: &str) {
         *self.names.bucket(name).failures = Failures::default();
     }
 }
 
-/// Any address of this machine is the same: whoever has one has millions.
+/// Returns the network that `from` counts towards. Loopback is one network, as a local user can
+/// choose among millions of addresses.
 fn net(from: IpAddr) -> IpPrefix {
     let is_loopback = from.to_canonical().is_loopback();
     IpPrefix::from(if is_loopback {
@@ -124,7 +125,7 @@ fn net(from: IpAddr) -> IpPrefix {
     })
 }
 
-/// What is counted at a place, and how many failures are free there.
+/// A bucket's failures, together with its table's allowance of free attempts.
 struct Bucket<'t> {
     failures: &'t mut Failures,
     free_attempts: u32,
@@ -149,7 +150,7 @@ impl FailureTable {
 }
 
 impl Bucket<'_> {
-    /// How many milliseconds are left to wait.
+    /// Returns the remaining lockout in milliseconds.
     fn wait_ms(&self, now_ms: u64) -> u64 {
         if self.failures.is_expired(now_ms) {
             return 0;
@@ -242,7 +243,7 @@ mod tests {
             Some(1)
         );
         assert_eq!(lockouts.try_attempt("another", remote_ip(1), 0), Ok(()));
-        // Its own /64 is one address.
+        // An IPv6 /64 counts as one address.
         let six = |last: &str| format!("2001:db8::{last}").parse::<IpAddr>().unwrap();
         for number in 0..FREE_ATTEMPTS_PER_NET {
             let from = six(&format!("{number:x}"));

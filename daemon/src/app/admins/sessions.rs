@@ -1,7 +1,7 @@
-//! Open sessions of the admin page. Pure but for the tokens' randomness.
+//! In-memory sessions of the admin page. Pure except for token generation.
 //!
-//! Only the SHA-256 of a token is kept: it has 256 random bits, so nobody goes back from it, and a
-//! look-up by it tells nothing by its time.
+//! Only the SHA-256 of each token is stored. Tokens have 256 random bits, so the hash cannot be
+//! reversed and lookup timing reveals nothing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,21 +12,21 @@ use subtle::ConstantTimeEq;
 
 use crate::random;
 
-/// How long a session lasts at most.
+/// Maximum lifetime of a session, regardless of activity.
 pub const MAX_LIFETIME_MS: u64 = 8 * 60 * 60_000;
 
-/// How long a session lasts with nobody at the page. What the page asks by itself does not count.
+/// Inactivity after which a session expires. The page's automatic polling is not activity.
 const IDLE_TIMEOUT_MS: u64 = 30 * 60_000;
 
-/// Sessions of one admin at once; a further one ends the oldest.
+/// Maximum concurrent sessions per admin. Opening another one evicts the oldest.
 const MAX_SESSIONS_PER_ADMIN: usize = 8;
 
-/// Characters of a token: 256 bits.
+/// Length of a token: 256 bits in base64.
 const TOKEN_LEN: usize = 43;
 
 type Fingerprint = [u8; 32];
 
-/// The sessions that have not ended.
+/// Open sessions, by token hash.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(HashMap<Fingerprint, Session>);
 
@@ -35,38 +35,38 @@ struct Session {
     name: Arc<str>,
     csrf_token: Arc<str>,
     opened_ms: u64,
-    /// When the admin was last seen to be there.
+    /// Time of the admin's last activity.
     last_active_ms: u64,
 }
 
-/// A session that was just opened.
+/// A newly opened session with its secret token.
 pub struct NewAdminSession {
-    /// Opens it: for the cookie only.
+    /// Session token. Must only be sent in the cookie.
     pub token: String,
-    /// The rest.
+    /// Details of the session.
     pub session: AdminSession,
 }
 
-/// Who has a session.
+/// An authenticated admin's session.
 #[derive(Clone)]
 pub struct AdminSession {
     /// The admin's name.
     pub name: Arc<str>,
-    /// What the page sends with each request, beside the cookie that the browser sends by itself.
+    /// Token that the page must send with each request in addition to the cookie.
     csrf_token: Arc<str>,
-    /// When it ends if nobody is there, unix milliseconds.
+    /// Expiry if there is no further activity, in Unix milliseconds.
     pub idle_expires_ms: u64,
-    /// When it ends in any case.
+    /// Expiry regardless of activity, in Unix milliseconds.
     pub expires_ms: u64,
 }
 
 impl AdminSession {
-    /// What the page proves itself with.
+    /// Returns the session's CSRF token.
     pub fn csrf_token(&self) -> &str {
         &self.csrf_token
     }
 
-    /// Whether this is the session's proof.
+    /// Compares `given` with the session's CSRF token in constant time.
     pub fn verify_csrf_token(&self, given: &str) -> bool {
         self.csrf_token.as_bytes().ct_eq(given.as_bytes()).into()
     }
@@ -164,7 +164,7 @@ mod tests {
         let mut sessions = Sessions::default();
         let idle = sessions.open("root", 0);
         assert_eq!(idle.token.len(), TOKEN_LEN);
-        // Being looked at is not being there.
+        // A lookup does not count as activity.
         assert!(sessions.find(&idle.token, IDLE_TIMEOUT_MS - 1).is_some());
         assert!(sessions.find(&idle.token, IDLE_TIMEOUT_MS).is_none());
         assert!(

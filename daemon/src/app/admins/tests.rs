@@ -65,7 +65,7 @@ async fn unknown_and_existing_names_get_same_errors() {
         let expected = ["invalid_credentials"; 5].into_iter().chain(["locked"; 2]);
         assert_eq!(codes, expected.collect::<Vec<_>>(), "{name:?}");
     }
-    // Locked, the right password opens nothing either.
+    // During a lockout, even the correct password is rejected.
     let refused = admins.login("root", PASSWORD, LOCALHOST, 0).await;
     assert_eq!(refused.map(drop).map_err(code), Err("locked"));
     assert!(
@@ -76,7 +76,7 @@ async fn unknown_and_existing_names_get_same_errors() {
     );
 }
 
-/// An address for each name, so that only names are locked.
+/// Returns a different address for each name, so that only the per-name lockout triggers.
 fn ip_for(name: &str) -> IpAddr {
     let number = name.len() as u8;
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, number))

@@ -6,7 +6,7 @@ use tidings_storage::{Session, Store, StoreConfig};
 
 const T0: u64 = 1_800_000_000_000;
 
-/// An authenticator over one session, `good` of ann, and one that has ended, `old` of ann.
+/// Creates an authenticator with two sessions of user `ann`: `good` is valid and `old` has expired.
 async fn setup() -> (Authenticator, Store, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = Store::open(StoreConfig::new(dir.path().join("store"))).unwrap();

@@ -1,4 +1,4 @@
-//! Subscriptions as they were counted.
+//! Tracks which subscriptions count against the per-user limit.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -7,8 +7,10 @@ use std::{
 
 use crate::locks::lock;
 
-/// Which subscriptions each socket was counted for, so that each is counted once and taken back
-/// once, whoever else joins or leaves rooms.
+/// The subscriptions counted for each socket.
+///
+/// Ensures that each is counted once and released once, even if other code moves the socket between
+/// rooms.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CountedSubscriptions(Arc<Mutex<SubscriptionsBySocket>>);
 
@@ -17,14 +19,15 @@ type SubscriptionsBySocket = HashMap<Arc<str>, HashMap<Arc<str>, SubscriptionSta
 /// One socket's subscription to one room.
 #[derive(Debug, Default)]
 struct SubscriptionState {
-    /// It was granted.
+    /// Whether any request for this subscription has succeeded.
     is_confirmed: bool,
-    /// Requests that have yet to be granted. If all of them fail, nothing was subscribed to.
+    /// Requests that still await their snapshot. If all fail, an unconfirmed subscription is
+    /// removed.
     pending_claims: HashSet<u64>,
 }
 
 impl CountedSubscriptions {
-    /// True if this socket is not counted for the room yet.
+    /// Records a confirmed subscription. Returns `true` if it was not counted before.
     pub(super) fn add(&self, socket: &Arc<str>, room: &Arc<str>) -> bool {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
@@ -33,7 +36,8 @@ impl CountedSubscriptions {
         is_new
     }
 
-    /// The same for a request that may yet fail.
+    /// Records a tentative subscription for request `claim`. Returns `true` if it was not counted
+    /// before.
     pub(super) fn claim(&self, socket: &Arc<str>, room: &Arc<str>, claim: u64) -> bool {
         let mut sockets = lock(&self.0);
         let rooms = sockets.entry(socket.clone()).or_default();
@@ -46,7 +50,7 @@ impl CountedSubscriptions {
         is_new
     }
 
-    /// A request was granted.
+    /// Confirms a tentative subscription after its request succeeded.
     pub(super) fn confirm_claim(&self, socket: &str, room: &str, claim: u64) {
         let mut sockets = lock(&self.0);
         let rooms = sockets.get_mut(socket);
@@ -57,8 +61,8 @@ impl CountedSubscriptions {
         }
     }
 
-    /// A request has failed. True if with it the subscription is gone: it was counted, and nobody
-    /// else relies on it.
+    /// Withdraws the claim of a failed request. Returns `true` if this removed the subscription,
+    /// because it was unconfirmed and had no other claims.
     pub(super) fn cancel_claim(&self, socket: &str, room: &str, claim: u64) -> bool {
         let mut sockets = lock(&self.0);
         let Some(rooms) = sockets.get_mut(socket) else {
@@ -75,14 +79,14 @@ impl CountedSubscriptions {
         is_gone
     }
 
-    /// True if this socket was counted for the room.
+    /// Removes a subscription. Returns `true` if it was counted.
     pub(super) fn remove(&self, socket: &str, room: &str) -> bool {
         lock(&self.0)
             .get_mut(socket)
             .is_some_and(|rooms| rooms.remove(room).is_some())
     }
 
-    /// All rooms that this socket was counted for.
+    /// Removes all subscriptions of a socket and returns their rooms.
     pub(super) fn clear(&self, socket: &str) -> Vec<Arc<str>> {
         let rooms = lock(&self.0).remove(socket).unwrap_or_default();
         rooms.into_keys().collect()

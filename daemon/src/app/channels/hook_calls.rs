@@ -1,5 +1,4 @@
-//! What an application decides by its hooks: events that no channel answers, who may subscribe, and what
-//! subscribers get first.
+//! Calls to the application's hooks: custom events, subscription authorization and snapshots.
 
 use std::sync::Arc;
 
@@ -23,16 +22,17 @@ use crate::{
     protocol::socket::RESERVED_NAMES,
 };
 
-/// Where a subscriber's snapshot comes from.
+/// Provider of a subscription's initial data.
 pub(super) enum SnapshotSource {
-    /// Documents of the application.
+    /// Queries against the application's MongoDB.
     Mongo(SnapshotQueries),
-    /// A hook, which is asked by this event.
+    /// A hook, and the name of the event to send it.
     Hook(Hooks, Arc<Hook>, String),
 }
 
 impl SnapshotSource {
-    /// The snapshot of what was joined, taken once it is polled: then the client is in the rooms.
+    /// Returns a future that fetches the snapshot for `joined`. It is lazy, so the fetch starts
+    /// only once the client is in the rooms.
     pub(super) fn fetch(
         self,
         context: &SocketContext<'_>,
@@ -66,14 +66,14 @@ impl SnapshotSource {
 }
 
 impl Channels {
-    /// Sends an event to the hook that answers it; false if there is none.
+    /// Forwards a client's event to the matching hook. Returns `false` if there is none.
     pub(super) fn forward_to_hook(
         &self,
         context: &mut SocketContext<'_>,
         event: &ClientEvent<'_>,
     ) -> Result<bool, EventError> {
         let (name, ack) = (&*event.event.name, event.ack);
-        // Only the node itself says these.
+        // Only the node may send these events to a hook.
         if RESERVED_NAMES.contains(&name) || name.starts_with("snapshot:") {
             return Ok(false);
         }
@@ -107,7 +107,8 @@ impl Channels {
         Ok(true)
     }
 
-    /// Where the snapshot of a channel comes from, if it has one.
+    /// Returns the source of a channel's snapshot, if it has one. A hook takes precedence over
+    /// MongoDB.
     pub(super) fn snapshot_source(
         &self,
         context: &SocketContext<'_>,
@@ -128,7 +129,7 @@ impl Channels {
         Some(SnapshotSource::Mongo(reads))
     }
 
-    /// Subscribes to what was chosen, once the hook that decides over it allows that.
+    /// Subscribes to `selection`, after asking the channel's authorization hook if there is one.
     pub(super) fn authorize_and_subscribe(
         &self,
         context: &mut SocketContext<'_>,
@@ -140,7 +141,7 @@ impl Channels {
     ) -> Result<Outcome, EventError> {
         let event = format!("subscribe:{channel_name}");
         let hook = self.hooks.find_handler(context.socket.namespace, &event);
-        // A request without a valid value is refused here, and is no question for the hook.
+        // A request without any valid value is rejected without calling the hook.
         let Some(hook) =
             hook.filter(|_| !selection.accepted.is_empty() || selection.rejected.is_empty())
         else {
@@ -188,7 +189,7 @@ impl Channels {
         Ok(Outcome::Deferred)
     }
 
-    /// What becomes of a client that a hook does not want.
+    /// Converts a hook's rejection of a client into the effect that refuses the connection.
     pub(super) fn reject_connection(refused: HookRejection) -> Effect {
         let HookRejection { code, message } = refused;
         let message = match &*message {
@@ -210,7 +211,8 @@ fn acknowledge(id: u64, args: Vec<Box<RawValue>>) -> Effect {
     }
 }
 
-/// How a client learns that an event has failed.
+/// Reports a failed event to the client: in its acknowledgement if it requested one, else as an
+/// event.
 fn error_effect(failure: &EventError, ack: Option<u64>) -> Effect {
     match ack {
         Some(id) => acknowledge(id, vec![error_reply(failure)]),

@@ -1,8 +1,9 @@
-//! Namespaces whose clients belong to linked backends: those that the configuration names so, and those of
-//! which it says nothing.
+//! Determines which namespaces are handled by linked servers: those configured as `linked` and,
+//! once any is linked, all unconfigured ones.
 //!
-//! Where it names none at all, the main one is the gateway's until a backend comes. That one did is
-//! remembered, also by the next run: who comes back before it must not be turned away for good.
+//! If no namespaces are configured, the gateway serves the main namespace until a server links.
+//! That fact is persisted, so that after a restart, clients that reconnect before the server does
+//! are not rejected permanently.
 
 use std::{
     collections::BTreeMap,
@@ -21,30 +22,30 @@ use crate::{
     ids::anonymous_user,
 };
 
-/// Where the store says that there was a backend.
+/// Store metadata key that records that a server has been linked.
 const WAS_LINKED_META_KEY: &str = "met_backend";
 
-/// Which namespaces are linked.
+/// The set of namespaces that linked servers handle.
 #[derive(Clone, Default)]
 pub struct LinkedNamespaces {
-    /// All that the configuration names.
+    /// All configured namespaces, linked or not.
     configured: Arc<[Namespace]>,
-    /// Whether all others are.
+    /// Whether namespaces missing from the configuration are linked.
     links_unconfigured: Arc<AtomicBool>,
-    /// What is given up for a backend, if anything is.
+    /// Defaults to give up when a server links, if the configuration allows that.
     yieldable: Option<Arc<YieldableDefaults>>,
-    /// Whether the backend alone lets clients in.
+    /// Whether the linked server alone authenticates clients.
     server_authenticates: bool,
 }
 
-/// What a gateway has of which its operator has said nothing.
+/// The built-in channels of an unconfigured gateway, and the store that records giving them up.
 struct YieldableDefaults {
     channels: BTreeMap<String, Channel>,
     store: Store,
 }
 
 impl LinkedNamespaces {
-    /// Those of a configuration, given what the store remembers.
+    /// Builds the set from the configuration and from the store's record of an earlier link.
     pub async fn load(config: &Config, store: &Store) -> Result<Self, StoreError> {
         let is_any = config.namespaces.iter().any(|namespace| namespace.linked);
         let yieldable = config.yields_to_linked_server();
@@ -65,18 +66,18 @@ impl LinkedNamespaces {
         })
     }
 
-    /// Whether there are any.
+    /// Returns whether any namespace is linked.
     pub(super) fn any_linked(&self) -> bool {
         self.links_unconfigured.load(Relaxed)
     }
 
-    /// Whether a namespace is one of them.
+    /// Returns whether namespace `name` is linked.
     pub(super) fn contains(&self, name: &str) -> bool {
         let mut configured = self.configured.iter().filter(|namespace| namespace.linked);
         configured.any(|namespace| namespace.matches(name)) || self.is_implicitly_linked(name)
     }
 
-    /// Whether it is one though the configuration does not name it.
+    /// Returns whether namespace `name` is linked without being configured.
     pub(super) fn is_implicitly_linked(&self, name: &str) -> bool {
         self.any_linked()
             && !self
@@ -85,10 +86,11 @@ impl LinkedNamespaces {
                 .any(|namespace| namespace.matches(name))
     }
 
-    /// A backend has come. True if it gets by that what was the gateway's own, with these channels.
+    /// Called when a server links. Resolves to `true` if it takes over the main namespace from the
+    /// built-in `channels`.
     pub(super) fn yield_to_server(&self, channels: &BTreeMap<String, Channel>) -> BoxFuture<bool> {
         let defaults = self.yieldable.clone();
-        // Others may have been named since the start.
+        // A reload may have configured other channels since startup.
         let defaults = defaults.filter(|defaults| defaults.channels == *channels);
         let defaults = defaults.filter(|_| !self.links_unconfigured.swap(true, Relaxed));
         Box::pin(async move {
@@ -102,7 +104,8 @@ impl LinkedNamespaces {
         })
     }
 
-    /// As whom a client is let in if its backend alone decides.
+    /// Returns an anonymous admission if the linked server authenticates the clients of
+    /// `namespace`.
     pub(super) fn admission(&self, namespace: &str) -> Option<Admission> {
         (self.server_authenticates && self.contains(namespace)).then(|| Admission {
             user: Some(anonymous_user()),
@@ -112,7 +115,7 @@ impl LinkedNamespaces {
 }
 
 impl Channels {
-    /// Whether an event is one of a channel in that namespace.
+    /// Returns whether `event` subscribes to or unsubscribes from a channel in `namespace`.
     pub(super) fn is_channel_event(&self, namespace: &str, event: &str) -> bool {
         let Some(("subscribe" | "unsubscribe", channel_name)) = event.split_once(':') else {
             return false;

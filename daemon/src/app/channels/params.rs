@@ -1,4 +1,4 @@
-//! PURE: from an event's argument to the rooms that it names, each complaint naming its value.
+//! PURE: validates a subscription's parameters and maps them to rooms.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
@@ -12,10 +12,10 @@ use crate::{
     event::RoomName,
 };
 
-/// Values that one event may name.
+/// Maximum number of values, or combinations of values, in one event.
 const MAX_VALUES: usize = 1000;
 
-/// What a client's event is answered with when it fails.
+/// Error sent to a client whose event failed.
 #[derive(Debug, Serialize)]
 pub(super) struct EventError {
     pub(super) code: Cow<'static, str>,
@@ -34,36 +34,36 @@ impl EventError {
     }
 }
 
-/// A value that was not taken.
+/// A parameter value that was not subscribed to, and the reason.
 #[derive(Debug, Serialize)]
 pub(super) struct RejectedValue {
-    /// As the client wrote it, which may be more than a text or number here can hold.
+    /// The client's raw JSON, which may not be representable as a Rust string or number.
     pub(super) value: Box<RawValue>,
     pub(super) code: &'static str,
     #[serde(skip)]
     pub(super) message: String,
 }
 
-/// The members of an event's argument, as they were written.
+/// Fields of an event's argument, as raw JSON.
 pub(super) type Params = BTreeMap<String, Box<RawValue>>;
 
-/// A subscription asked for: what the client called it, and the rooms behind it.
+/// One requested subscription: the value that identifies it to the client, and its rooms.
 #[derive(Debug)]
 pub(super) struct Subscription {
     pub(super) value: String,
     pub(super) rooms: Vec<Arc<str>>,
-    /// The values of the channel's variables.
+    /// Values of the channel's variables.
     pub(super) variables: BTreeMap<String, String>,
 }
 
-/// What a client wants of a channel, and what it cannot have.
+/// A subscription request, split into valid and rejected values.
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) accepted: Vec<Subscription>,
     pub(super) rejected: Vec<RejectedValue>,
 }
 
-/// An event's first argument as an object; a client may not speak for another user.
+/// Parses an event's first argument as an object. Rejects an argument that names another user.
 pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<Params, EventError> {
     let read = serde_json::from_str::<Option<Params>>(arg.unwrap_or(RawValue::NULL).get());
     let params = read.map_err(|_| {
@@ -84,13 +84,13 @@ pub(super) fn parse_params(arg: Option<&RawValue>, user: &str) -> Result<Params,
     }
 }
 
-/// Whether a client leaves it open which values of a channel it means.
+/// Returns whether the client supplied no value for any of the channel's variables.
 pub(super) fn has_no_values(channel: &Channel, params: &Params) -> bool {
     let mut names = channel.params.keys();
     !names.any(|name| params.contains_key(name) || params.contains_key(&format!("{name}s")))
 }
 
-/// The parameters that name these values of a channel's one variable.
+/// Builds parameters that assign `values` to the channel's only variable.
 pub(super) fn params_for_values(channel: &Channel, values: Vec<String>) -> Params {
     let name = channel.params.keys().next();
     name.map(|name| (format!("{name}s"), to_raw_json(&values)))
@@ -98,14 +98,14 @@ pub(super) fn params_for_values(channel: &Channel, values: Vec<String>) -> Param
         .collect()
 }
 
-/// The subscriptions that the parameters name, and the values that are not allowed.
+/// Validates `params` and expands them into subscriptions.
 pub(super) fn select_subscriptions(
     channel: &Channel,
     params: &Params,
     user: &str,
 ) -> Result<Selection, EventError> {
     let mut rejected = Vec::new();
-    // Every combination of the variables' values; mostly there is one variable or none.
+    // Cartesian product of the variables' values. Usually there is at most one variable.
     let mut combinations: Vec<BTreeMap<&str, String>> = vec![BTreeMap::new()];
     for (name, rule) in &channel.params {
         let mut accepted: Vec<String> = Vec::new();
@@ -159,7 +159,7 @@ pub(super) fn select_subscriptions(
             .try_for_each(|room| RoomName::check(room))
         {
             Ok(()) => selected_subscriptions.push(candidate),
-            // Nobody could send anything there.
+            // Nothing could be emitted to a room with an invalid name.
             Err(error) => rejected.push(RejectedValue {
                 value: truncate_for_echo(&to_raw_json(&candidate.value)),
                 code: "invalid_params",
@@ -173,7 +173,7 @@ pub(super) fn select_subscriptions(
     })
 }
 
-/// The values of a parameter `x`: of `x` itself, or of the list `xs`.
+/// Returns the values of parameter `x`, given either as `x` or as the list `xs`.
 fn param_values(params: &Params, name: &str) -> Result<Vec<Box<RawValue>>, EventError> {
     let list = format!("{name}s");
     let invalid = |message: String| EventError::new("invalid_params", message);
@@ -196,15 +196,15 @@ fn param_values(params: &Params, name: &str) -> Result<Vec<Box<RawValue>>, Event
     }
 }
 
-/// What a string says; none if the value is no string, or one that was cut within a character.
+/// Decodes a JSON string. Returns `None` for other types and for a string with a lone surrogate.
 fn text(value: &RawValue) -> Option<String> {
     serde_json::from_str(value.get()).ok()
 }
 
-/// A value as it is echoed: nobody gets back more than tells it.
+/// Shortens a rejected value to what the client needs to recognize it.
 fn truncate_for_echo(value: &RawValue) -> Box<RawValue> {
     const MAX_ECHO_CHARS: usize = 64;
-    /// Of what is one character, `\u0000`.
+    /// A character takes up to six bytes when escaped, as in `\u0000`.
     const MAX_ECHO_BYTES: usize = 6 * MAX_ECHO_CHARS;
     match text(value) {
         Some(text) if text.chars().nth(MAX_ECHO_CHARS).is_some() => {

@@ -1,4 +1,5 @@
-//! Subscriptions that a hook is being asked about: what their client gives up meanwhile is not joined.
+//! Tracks subscriptions that await a hook's authorization, so that a room the client unsubscribes
+//! from in the meantime is not joined.
 
 use std::{
     collections::HashMap,
@@ -7,28 +8,28 @@ use std::{
 
 use crate::locks::lock;
 
-/// Those of all sockets; a cheap handle.
+/// Pending subscriptions of all sockets. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct PendingSubscriptions(Arc<Mutex<HashMap<Arc<str>, SocketPending>>>);
 
 #[derive(Default)]
 struct SocketPending {
-    /// How many are being asked about.
+    /// Number of subscriptions awaiting the hook.
     in_flight: usize,
-    /// The rooms that were left since the first of them.
+    /// Rooms left since the first of those subscriptions began.
     left_rooms: Vec<Arc<str>>,
 }
 
-/// One subscription, until it is decided over or its client is gone.
+/// Guard for one pending subscription, dropped when the hook responds or the client disconnects.
 pub(super) struct PendingSubscription {
     pending: PendingSubscriptions,
     socket: Arc<str>,
-    /// How many rooms had been left when it began.
+    /// Length of `left_rooms` when this subscription began.
     left_rooms_start: usize,
 }
 
 impl PendingSubscriptions {
-    /// A subscription of a socket begins.
+    /// Registers a pending subscription for `socket`.
     pub(super) fn begin(&self, socket: &Arc<str>) -> PendingSubscription {
         let mut sockets = lock(&self.0);
         let entry = sockets.entry(socket.clone()).or_default();
@@ -40,7 +41,7 @@ impl PendingSubscriptions {
         }
     }
 
-    /// A socket gives up rooms.
+    /// Records that `socket` unsubscribed from `rooms`.
     pub(super) fn record_leave<'a>(&self, socket: &str, rooms: impl Iterator<Item = &'a Arc<str>>) {
         if let Some(entry) = lock(&self.0).get_mut(socket) {
             entry.left_rooms.extend(rooms.cloned());
@@ -49,7 +50,7 @@ impl PendingSubscriptions {
 }
 
 impl PendingSubscription {
-    /// Whether a room was given up since.
+    /// Returns whether the client unsubscribed from `room` after this subscription began.
     pub(super) fn was_left(&self, room: &Arc<str>) -> bool {
         let sockets = lock(&self.pending.0);
         let entry = sockets.get(&self.socket);

@@ -1,4 +1,4 @@
-//! PURE: what clients are answered with.
+//! PURE: replies to clients' subscription events.
 
 use serde::Serialize;
 use serde_json::{json, value::RawValue};
@@ -6,28 +6,28 @@ use serde_json::{json, value::RawValue};
 use super::params::{EventError, RejectedValue};
 use crate::event::Event;
 
-/// The event that carries an error to a client that asked for no acknowledgement.
+/// Event that reports an error to a client that requested no acknowledgement.
 const ERROR_EVENT: &str = "error";
 
-/// The answer to a subscription.
+/// Acknowledgement of `subscribe:<channel>`.
 #[derive(Serialize)]
 pub(super) struct SubscribeReply {
     pub(super) ok: bool,
-    /// What the client called that which it has now.
+    /// The values that the client is now subscribed to.
     pub(super) joined: Vec<String>,
     pub(super) rejected: Vec<RejectedValue>,
 }
 
-/// The answer to the end of one.
+/// Acknowledgement of `unsubscribe:<channel>`.
 #[derive(Serialize)]
 pub(super) struct UnsubscribeReply<'a> {
     pub(super) ok: bool,
-    /// What the client called that which it has no more.
+    /// The values that the client is no longer subscribed to.
     pub(super) left: Vec<&'a str>,
     pub(super) rejected: &'a [RejectedValue],
 }
 
-/// An answer with one more member.
+/// Serializes `reply` with one additional field.
 pub(super) fn with_field(reply: &SubscribeReply, name: &str, value: &RawValue) -> Box<RawValue> {
     let mut text = to_raw_json(reply).get().to_owned();
     text.pop();
@@ -35,17 +35,16 @@ pub(super) fn with_field(reply: &SubscribeReply, name: &str, value: &RawValue) -
     RawValue::from_string(text).expect("it is put together from JSON")
 }
 
-/// The answer to an event that failed.
+/// Builds the acknowledgement of a failed event.
 pub(super) fn error_reply(failure: &EventError) -> Box<RawValue> {
     to_raw_json(&json!({ "ok": false, "error": failure }))
 }
 
-/// A value as it is sent.
 pub(super) fn to_raw_json(value: &impl Serialize) -> Box<RawValue> {
     serde_json::value::to_raw_value(value).expect("answers have string keys only")
 }
 
-/// The same to a client that asked for no answer.
+/// Builds the `error` event for a client that requested no acknowledgement.
 pub(super) fn error_event(failure: &EventError) -> Event {
     let arg = serde_json::value::to_raw_value(failure).expect("a failure is plain JSON");
     Event {

@@ -1,5 +1,4 @@
-//! What a subscription is answered with: documents of the application's MongoDB, as they are once
-//! the rooms are joined.
+//! Reads a subscription's initial data from the application's MongoDB, after its rooms are joined.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -15,49 +14,49 @@ use super::params::{EventError, Subscription};
 use crate::config::{Channel, Condition, Snapshot, Stored, USER_VARIABLE};
 use crate::locks::lock;
 
-/// What health calls the reading of a snapshot.
+/// Name of a snapshot query in health reports.
 const SNAPSHOT_OPERATION: &str = "read a snapshot";
 
-/// What health calls the reading of a user's own list.
+/// Name of a stored list query in health reports.
 const STORED_LIST_OPERATION: &str = "read a list of subscriptions";
 
-/// What MongoDB answers who lacks a right.
+/// MongoDB's error code for a missing privilege.
 const UNAUTHORIZED_CODE: i32 = 13;
 
-/// Documents of such lists that one user may have, and bytes that they may take.
+/// Limits on the documents that make up one user's stored list.
 const MAX_LIST_DOCUMENTS: u32 = 100;
 const MAX_LIST_BYTES: usize = 256 << 10;
 
-/// Reads of one subscription at once.
+/// Maximum concurrent queries for one subscription request.
 const MAX_CONCURRENT_READS: usize = 8;
 
-/// Where snapshots come from; a cheap handle.
+/// Reads snapshots and stored lists from MongoDB. Cheap to clone.
 #[derive(Clone)]
 pub struct SnapshotReader {
     mongo: Mongo,
-    /// Bytes of all snapshots in one answer.
+    /// Maximum total size of the snapshots in one reply.
     max_bytes: usize,
-    /// Collections of which it was said that they may not be read.
+    /// Collections for which a permission error has already been logged.
     denied_collections: Arc<Mutex<HashSet<String>>>,
 }
 
-/// The reads that one subscription takes.
+/// The prepared queries of one subscription request.
 pub(super) struct SnapshotQueries {
     reader: SnapshotReader,
-    /// What the client called each subscription, and what is to be read for it.
+    /// Each subscribed value with its query.
     finds: Vec<(String, FindQuery)>,
     single: bool,
-    /// Whether the subscriptions have names: then each has a snapshot of its own.
+    /// Whether the channel has variables, in which case the reply has one snapshot per value.
     is_keyed: bool,
 }
 
-/// The member of the answer that has the snapshot, and its value.
+/// Name and value of the reply field that holds the snapshot.
 pub(super) type SnapshotField = (&'static str, Box<RawValue>);
 
 impl SnapshotReader {
-    /// Snapshots from a database, for clients of which as many bytes as `outbox` may wait.
+    /// Creates a reader for clients whose send buffers hold `outbox` bytes.
     pub fn new(mongo: Mongo, outbox: usize) -> Self {
-        // Behind the answer come the events that were held back for it.
+        // Leave space for the events that are buffered during the read and sent after the reply.
         let max_bytes = outbox / 2;
         Self {
             mongo,
@@ -66,7 +65,8 @@ impl SnapshotReader {
         }
     }
 
-    /// Says why a collection was not read: loudly, once, if whoever looks after it must do something.
+    /// Logs a failed read. The first permission error per collection is a warning, since an
+    /// operator must fix it.
     fn log_read_error(&self, collection: &str, error: &MongoError) {
         let is_new = error.code() == Some(UNAUTHORIZED_CODE)
             && lock(&self.denied_collections).insert(collection.to_owned());
@@ -80,7 +80,7 @@ impl SnapshotReader {
         }
     }
 
-    /// The values in a user's own list. Does not need what it is called on any more.
+    /// Reads the values in a user's stored list. The returned future does not borrow `self`.
     pub(super) fn read_stored_values(
         &self,
         stored: &Stored,
@@ -110,7 +110,8 @@ impl SnapshotReader {
         }
     }
 
-    /// What is to be read for subscriptions to a channel; nothing if it has no snapshot.
+    /// Prepares the snapshot queries for `subscriptions`. Returns `None` if the channel has no
+    /// snapshot.
     pub(super) fn prepare_queries(
         &self,
         channel: &Channel,
@@ -132,12 +133,12 @@ impl SnapshotReader {
 }
 
 impl SnapshotQueries {
-    /// Leaves out the subscriptions that were not granted.
+    /// Drops the queries of subscriptions that were not granted.
     pub(super) fn retain_granted(&mut self, granted: &[String]) {
         self.finds.retain(|(value, _)| granted.contains(value));
     }
 
-    /// Reads all of it, or says why the subscription cannot be.
+    /// Runs all queries and combines their results.
     pub(super) async fn execute(self) -> Result<SnapshotField, EventError> {
         let reader = &self.reader;
         let (mongo, single) = (&reader.mongo, self.single);
@@ -150,7 +151,7 @@ impl SnapshotQueries {
             .map(read)
             .buffered(MAX_CONCURRENT_READS)
             .try_collect::<Vec<_>>();
-        // Each read has its deadline; this is for many of them.
+        // Each query has its own timeout; this one bounds the total.
         let deadline: Duration = mongo.timeout() * 2;
         let all = tokio::time::timeout(deadline, all)
             .await
@@ -190,7 +191,7 @@ fn find(
     }
 }
 
-/// Conditions with the values that their variables stand for.
+/// Substitutes the variables in `conditions`.
 fn filter(
     conditions: &[Condition],
     user: &str,
@@ -203,7 +204,7 @@ fn filter(
     conditions.iter().map(|it| it.expand(value)).collect()
 }
 
-/// Documents as the client gets them.
+/// Formats documents as a JSON array, or as one document or `null` if `single`.
 fn documents_to_json(documents: Vec<String>, single: bool) -> String {
     match single {
         true => documents.into_iter().next().unwrap_or("null".to_owned()),

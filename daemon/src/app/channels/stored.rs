@@ -1,4 +1,4 @@
-//! A user's own list of values, such as a watchlist: read from MongoDB, and subscribed to.
+//! Subscribes clients to a per-user list stored in MongoDB, such as a watchlist.
 
 use super::{
     Channels,
@@ -12,23 +12,22 @@ use crate::{
     handler::{Effect, SocketContext},
 };
 
-/// What begins the name of the event that tells a client what it was subscribed to without having
-/// asked.
+/// Prefix of the event that reports an automatic subscription to the client.
 const SUBSCRIBED_EVENT_PREFIX: &str = "subscribed:";
 
-/// How a client learns what came of its list.
+/// How the result of a subscription is reported to the client.
 #[derive(Clone, Copy)]
 pub(super) enum ReplyMode {
-    /// By the acknowledgement that it asked for.
+    /// In the acknowledgement with this id.
     Ack(u64),
-    /// It asked for none: of a failure only.
+    /// As an `error` event on failure only, because no acknowledgement was requested.
     ErrorsOnly,
-    /// It did not ask for anything: by an event.
+    /// As a `subscribed:` event, because the subscription was automatic.
     Event,
 }
 
 impl Channels {
-    /// Subscribes a client that has connected to the lists that are to be joined then.
+    /// Subscribes a new client to the stored lists that have `at_connect` set.
     pub(super) fn join_at_connect(&self, context: &mut SocketContext<'_>) {
         let channels = self.channels.load();
         for (name, channel) in channels.iter() {
@@ -41,7 +40,7 @@ impl Channels {
         }
     }
 
-    /// Subscribes to a list once it has been read.
+    /// Reads the user's stored list and then subscribes to its values.
     pub(super) fn join_stored(
         &self,
         context: &mut SocketContext<'_>,
@@ -91,7 +90,7 @@ impl Channels {
 }
 
 impl ReplyMode {
-    /// The acknowledgement that the client asked for.
+    /// Returns the acknowledgement id, if the client requested one.
     pub(super) fn ack(self) -> Option<u64> {
         match self {
             Self::Ack(id) => Some(id),
@@ -100,7 +99,7 @@ impl ReplyMode {
     }
 }
 
-/// Tells a client what came of a subscription, unless that is told later.
+/// Reports the result of a subscription to the client, unless it is deferred.
 pub(super) fn send_reply(
     context: &mut SocketContext<'_>,
     name: &str,
@@ -121,14 +120,14 @@ pub(super) fn send_reply(
         args: vec![reply],
         attachments: Vec::new(),
     };
-    // As an acknowledgement would, it waits until what it tells of is so.
+    // Like an acknowledgement, the event is held back until the joins have taken effect.
     context.push_effect(Effect::Snapshot {
         rooms: joined_rooms(context),
         work: Box::pin(async move { vec![Effect::Emit(event)] }),
     });
 }
 
-/// The rooms that were asked for just now.
+/// Returns the rooms of the `Join` effects queued in `context`.
 fn joined_rooms(context: &SocketContext<'_>) -> Vec<std::sync::Arc<str>> {
     let rooms = context.effects.iter().filter_map(|effect| match effect {
         Effect::Join(room) => Some(room.clone()),

@@ -1,5 +1,5 @@
-//! Joining and leaving the rooms of a channel: what is counted, and what is taken back when a snapshot
-//! cannot be had.
+//! Joins and leaves a channel's rooms, enforcing the subscription limit and rolling back when a
+//! snapshot fails.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -24,16 +24,16 @@ use crate::{
     limits::Limits,
 };
 
-/// What a client's event comes to.
+/// Result of handling a client's event.
 pub(super) enum Outcome {
-    /// The answer.
+    /// The reply is ready.
     Reply(Box<RawValue>),
-    /// It is answered later.
+    /// The reply will be sent later.
     Deferred,
 }
 
 impl Channels {
-    /// Decides over an event; the answer for its acknowledgement.
+    /// Handles a `subscribe:` or `unsubscribe:` event.
     pub(super) fn handle_channel_event(
         &self,
         context: &mut SocketContext<'_>,
@@ -81,7 +81,7 @@ impl Channels {
         }
     }
 
-    /// Subscribes to values of a channel, with its snapshot if there is one.
+    /// Joins the rooms of `selection` and, if the channel has a snapshot, includes it in the reply.
     pub(super) fn subscribe(
         &self,
         context: &mut SocketContext<'_>,
@@ -91,7 +91,7 @@ impl Channels {
         ack: Option<u64>,
     ) -> Result<Outcome, EventError> {
         let user = &*user_of(context);
-        // Whoever asks for no answer cannot be given a snapshot.
+        // A snapshot can only be delivered in an acknowledgement.
         let first = ack.and_then(|ack| {
             let first =
                 self.snapshot_source(context, channel_name, channel, &selection.accepted)?;
@@ -150,8 +150,8 @@ impl Channels {
         Ok(Outcome::Deferred)
     }
 
-    /// Counts rooms that the socket is not in yet against its user's limit, all or none; returns
-    /// those to join.
+    /// Counts new rooms against the user's subscription limit, all or none. Returns the rooms to
+    /// join.
     fn reserve(
         &self,
         context: &SocketContext<'_>,
@@ -167,7 +167,7 @@ impl Channels {
                 None => self.counted.add(socket, room),
             };
             if !is_new {
-                // Counted already; but an operator may have taken the socket out of it.
+                // Already counted, but an operator may have removed the socket from the room.
                 if !context.rooms.contains(room) {
                     new.push(room.clone());
                 }
@@ -189,7 +189,7 @@ impl Channels {
         Ok(new)
     }
 
-    /// Takes back what [`Channels::reserve`] counted.
+    /// Releases a room that [`Channels::reserve`] counted.
     fn release(&self, socket: &str, user: &str, room: &str) {
         if self.counted.remove(socket, room) {
             self.limits.unsubscribe(user, room);
@@ -225,19 +225,19 @@ impl Channels {
     }
 }
 
-/// A reload may have taken a channel away meanwhile.
+/// Returns the error for a channel that a reload removed while a request was pending.
 pub(super) fn channel_removed(channel: &str) -> EventError {
     let message = format!("there is no channel {channel:?} any more");
     EventError::new("unknown_event", message)
 }
 
-/// The user whom a socket belongs to.
+/// Returns the socket's user id, or the anonymous id.
 pub(super) fn user_of(context: &SocketContext<'_>) -> Arc<str> {
     let user = context.socket.user.cloned();
     user.unwrap_or_else(|| ANONYMOUS.into())
 }
 
-/// A request that was answered once its snapshot had been read.
+/// A subscription request that is waiting for its snapshot.
 struct SnapshotSubscription {
     counted: CountedSubscriptions,
     limits: Limits,
@@ -248,7 +248,8 @@ struct SnapshotSubscription {
 }
 
 impl SnapshotSubscription {
-    /// The answer with the snapshot; or why there is none, and everything as it was before.
+    /// Acknowledges the request with its snapshot, or rolls the subscription back and reports the
+    /// error.
     fn complete(
         self,
         ack: u64,

@@ -1,5 +1,7 @@
-//! The key that nobody has to make: a file in the data folder has it, for programs that run as the node's
-//! user or in its group. It may do what a linked server does, and holds until the node's next start.
+//! The machine key: an API key that the node writes to its data directory at startup.
+//!
+//! It lets programs that run as the node's user or group link without any setup. It has only the
+//! `backend` scope and is valid until the next start.
 
 use std::{
     fs::{self, Permissions},
@@ -20,23 +22,23 @@ use crate::{
     random,
 };
 
-/// Its name in the data folder.
+/// Name of the key file in the data directory.
 const KEY_FILE: &str = "link.key";
 
-/// Its id: for logs.
+/// Key id used in logs.
 const MACHINE_KEY_ID: &str = "machine";
 
-/// What stands for itself in the path of a URL.
+/// Characters to percent-encode in a URL path.
 const PATH_ESCAPE_SET: AsciiSet = URL_ESCAPE_SET.remove(b'/');
 
-/// The key of this run.
+/// The machine key of the current run.
 pub(super) struct MachineKey {
     fingerprint: Fingerprint,
     file_url: Arc<str>,
 }
 
 impl ApiKeys {
-    /// Makes the key, in the place of that of an earlier run.
+    /// Generates the machine key and writes it to `data_dir`, replacing that of the previous run.
     pub fn create_machine_key(&self, data_dir: &Path) -> io::Result<()> {
         let key = format!(
             "{KEY_PREFIX}{MACHINE_KEY_ID}_{}",
@@ -49,17 +51,17 @@ impl ApiKeys {
             fingerprint: fingerprint(&key),
             file_url: format!("file://{path}").into(),
         };
-        // A node does so once.
+        // Only called once per node.
         let _ = self.0.machine_key.set(machine_key);
         Ok(())
     }
 
-    /// Where it is, as a URL.
+    /// Returns the `file://` URL of the machine key.
     pub fn machine_key_url(&self) -> Option<Arc<str>> {
         self.0.machine_key.get().map(|key| key.file_url.clone())
     }
 
-    /// Who has that key, if it is that.
+    /// Returns the caller if `token` is the machine key.
     pub(super) fn verify_machine_key(&self, token: &str) -> Option<Caller> {
         let key = self.0.machine_key.get()?;
         constant_time_eq(&key.fingerprint, &fingerprint(token)).then(|| Caller {
@@ -69,13 +71,13 @@ impl ApiKeys {
     }
 }
 
-/// Writes it as a whole: whoever may read it never sees a part.
+/// Writes the key file atomically, so that readers never see a partial key.
 fn write_atomically(path: &Path, key: &str) -> io::Result<()> {
     let partial = path.with_extension("new");
     ignore_not_found(fs::remove_file(&partial))?;
     let mut file = files::create_private(&partial)?;
     file.write_all(key.as_bytes())?;
-    // Whatever the umask is.
+    // Set the mode explicitly, regardless of the umask.
     file.set_permissions(Permissions::from_mode(0o640))?;
     fs::rename(&partial, path)
 }

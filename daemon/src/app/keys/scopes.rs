@@ -1,32 +1,32 @@
-//! What an API key may do.
+//! Scopes of API keys.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize, Serializer};
 use std::fmt::{self, Display, Formatter};
 
-/// One thing that a key may do. None includes another. The command line shows what is said of each.
+/// A permission of an API key. No scope implies another. The variants' docs appear in `--help`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Scope {
-    /// Send events
+    /// Emit events
     Emit,
-    /// Look at rooms, sockets and users
+    /// Inspect rooms, sockets and users
     Read,
-    /// Make and end sessions, move and disconnect sockets
+    /// Create and revoke sessions; move and disconnect sockets
     Admin,
-    /// Answer clients, as a linked server
+    /// Handle clients as a linked Socket.IO server
     Backend,
 }
 
-/// A set of scopes; shown and serialised as the list of their names.
+/// A set of scopes, displayed and serialized as a list of names.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Scopes(u8);
 
 impl Scope {
-    /// Every scope there is.
+    /// All scopes.
     pub const ALL: [Self; 4] = [Self::Emit, Self::Read, Self::Admin, Self::Backend];
 
-    /// The name, as it is stored and typed.
+    /// Returns the name used in storage and on the command line.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Emit => "emit",
@@ -36,31 +36,31 @@ impl Scope {
         }
     }
 
-    /// The scope of this name.
+    /// Parses a scope name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|scope| scope.as_str() == name)
     }
 }
 
 impl Scopes {
-    /// No scope.
+    /// The empty set.
     pub const NONE: Self = Self(0);
-    /// Every scope.
+    /// The set of all scopes.
     pub const ALL: Self = Self(0b1111);
 
-    /// Whether `scope` is among them.
+    /// Returns whether the set contains `scope`.
     pub fn contains(self, scope: Scope) -> bool {
         self.0 & (1 << scope as u8) != 0
     }
 
-    /// Those among them, in order.
+    /// Iterates over the scopes in declaration order.
     pub fn iter(self) -> impl Iterator<Item = Scope> {
         Scope::ALL
             .into_iter()
             .filter(move |&scope| self.contains(scope))
     }
 
-    /// The scopes named; a name of a later version's scope allows nothing here.
+    /// Parses scope names, ignoring unknown ones such as those from a later version.
     pub fn from_names(names: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         names
             .into_iter()

@@ -88,7 +88,7 @@ async fn key_revoked_during_verification_is_not_cached() {
     let (keys, _store, _dir) = setup(None).await;
     let new = keys.create("used", Scopes::ALL, T0).await.unwrap();
     let revoke = async {
-        // Long enough for the check to have read the key, far too short for it to have hashed it.
+        // Long enough for the verification to load the key, but far too short to finish hashing.
         tokio::time::sleep(Duration::from_millis(8)).await;
         keys.revoke(&new.view.id).await.unwrap();
     };
@@ -107,7 +107,7 @@ async fn hashing_wrong_secrets_is_rate_limited() {
     }
     let limited = keys.verify(&wrong, T0).await.unwrap_err();
     assert_eq!((limited.code(), limited.status()), ("rate_limited", 429));
-    // Once the key is known, a wrong secret is told without a hash, as often as it comes.
+    // Once the key is cached, wrong secrets are rejected without hashing or rate limiting.
     keys.verify(&new.token, T0 + 60_000).await.unwrap();
     for _ in 0..1_000 {
         assert!(is_unauthorized(&keys, &wrong).await);
@@ -164,7 +164,7 @@ async fn store_failure_is_reported_as_unavailable() {
     assert_eq!((error.code(), error.status()), ("unavailable", 503));
 }
 
-/// The command line offers what the enum has.
+/// `Scope::ALL` must agree with the variants that clap derives.
 #[test]
 fn all_constant_lists_every_scope() {
     assert_eq!(Scope::value_variants(), Scope::ALL);

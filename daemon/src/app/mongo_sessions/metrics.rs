@@ -1,43 +1,44 @@
-//! What was asked of an application's logins and what ended, counted; and how ends are noticed.
+//! Metrics of the MongoDB session cache.
 
 use std::sync::atomic::AtomicU64;
 
-/// How ends of sessions are noticed.
+/// Method by which ended sessions are currently detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum WatchMode {
-    /// Not yet, or MongoDB cannot be reached: open connections go on, and are looked at afterwards.
+    /// Not started yet, or MongoDB is unreachable. Connections stay open and are checked
+    /// afterwards.
     #[default]
     Waiting,
-    /// MongoDB tells of changes.
+    /// A change stream is open.
     ChangeStream,
-    /// It cannot; sessions of connected clients are looked at again and again.
+    /// There is no usable change stream, so the sessions of connected clients are polled.
     Polling {
-        /// Why there is no change stream.
+        /// Reason why the change stream cannot be used.
         reason: String,
-        /// How many sessions the last round looked at.
+        /// Number of sessions checked in the last scan.
         sessions: usize,
-        /// How long it took, milliseconds.
+        /// Duration of the last scan in milliseconds.
         took_ms: u64,
     },
 }
 
-/// Counts since the start.
+/// Counters since startup.
 #[derive(Default)]
 pub(crate) struct Metrics {
-    /// Logins that were known.
+    /// Lookups served from the cache.
     pub(crate) cache_hits: AtomicU64,
-    /// Reads of a session from MongoDB.
+    /// Session reads from MongoDB.
     pub(crate) reads: AtomicU64,
-    /// Logins that were known, but not as fresh as wished, while MongoDB could not be read.
+    /// Lookups served from a stale entry because MongoDB was unavailable.
     pub(crate) stale_hits: AtomicU64,
-    /// Questions that could not be answered.
+    /// Lookups that failed.
     pub(crate) unavailable: AtomicU64,
-    /// Documents that could not be read.
+    /// Session documents that could not be parsed.
     pub(crate) malformed: AtomicU64,
-    /// Sessions that were seen to end.
+    /// Sessions detected as ended.
     pub(crate) ended: AtomicU64,
-    /// Change streams that were opened.
+    /// Change streams opened.
     pub(crate) streams_opened: AtomicU64,
-    /// Rounds in which the sessions of all connected clients were looked at.
+    /// Scans of all connected clients' sessions.
     pub(crate) full_scans: AtomicU64,
 }

@@ -1,5 +1,5 @@
-//! Sessions that changed and are to be read again. Until that has worked, what was known of them lets
-//! nobody in unasked.
+//! Queue of changed sessions that must be read again. While a session is queued, its cached copy is
+//! not considered fresh.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -11,14 +11,14 @@ use tokio::sync::Notify;
 
 use crate::locks::lock;
 
-/// Sessions that may wait; when there are more, the sessions of all connected clients are looked at.
+/// Queue capacity. On overflow, the sessions of all connected clients are scanned instead.
 const MAX_QUEUED_SESSIONS: usize = 10_000;
 
-/// How long a read that failed waits at first, and at most.
+/// Initial and maximum backoff after a failed read.
 const RETRY_BACKOFF_RANGE: (Duration, Duration) =
     (Duration::from_millis(250), Duration::from_secs(5));
 
-/// The sessions, by their documents.
+/// Sessions awaiting a refresh, by document id.
 #[derive(Default)]
 pub(super) struct RefreshQueue {
     state: Mutex<State>,
@@ -28,24 +28,24 @@ pub(super) struct RefreshQueue {
 #[derive(Default)]
 struct State {
     sessions: HashMap<String, Entry>,
-    /// Those to be read now, in the order in which they came.
+    /// Sessions that are due, in FIFO order.
     queue: VecDeque<String>,
-    /// How often there were too many, if they are still to be looked at for that.
+    /// Id of the overflow whose full scan is still outstanding, if any.
     full_scan: Option<u64>,
     overflow_count: u64,
 }
 
 struct Entry {
-    /// When it is tried; never while it is being read or is in the queue.
+    /// Time of the next retry. `None` while the session is queued or being read.
     retry_at: Option<Instant>,
     backoff: Duration,
     in_flight: bool,
-    /// It changed since the read began.
+    /// Whether the session changed again after the read began.
     changed_in_flight: bool,
 }
 
 impl RefreshQueue {
-    /// A session changed.
+    /// Queues a changed session.
     pub(super) fn add(&self, document: &str) {
         let mut state = lock(&self.state);
         if let Some(entry) = state.sessions.get_mut(document) {
@@ -59,19 +59,19 @@ impl RefreshQueue {
         self.entry_added.notify_one();
     }
 
-    /// Whether a session waits.
+    /// Returns whether the session's cached copy awaits a refresh.
     pub(super) fn is_pending(&self, document: &str) -> bool {
         let state = lock(&self.state);
         state.full_scan.is_some() || state.sessions.contains_key(document)
     }
 
-    /// The next session to read, if one is due.
+    /// Returns the next session that is due and marks it as in flight.
     pub(super) fn pop_due(&self, now: Instant) -> Option<String> {
         let mut state = lock(&self.state);
         if state.queue.is_empty() {
             state.requeue_due(now);
         }
-        // Those that were given up for all are not there any more.
+        // Skip ids whose entries were dropped in favor of a full scan.
         while let Some(document) = state.queue.pop_front() {
             if let Some(entry) = state.sessions.get_mut(&document) {
                 entry.in_flight = true;
@@ -82,7 +82,7 @@ impl RefreshQueue {
         None
     }
 
-    /// A session was read, or could not be and is to be tried later.
+    /// Records the result of a read. A failed read is retried with backoff.
     pub(super) fn complete(&self, document: &str, succeeded: bool, now: Instant) {
         let mut state = lock(&self.state);
         let Some(entry) = state.sessions.get_mut(document) else {
@@ -100,13 +100,12 @@ impl RefreshQueue {
         }
     }
 
-    /// Whether all sessions of connected clients are to be looked at: then what to tell
-    /// [`Again::looked`].
+    /// Returns the id to pass to [`RefreshQueue::complete_full_scan`] if a full scan is needed.
     pub(super) fn full_scan_request(&self) -> Option<u64> {
         lock(&self.state).full_scan
     }
 
-    /// All were looked at, as was asked for that time.
+    /// Marks a full scan as done, unless the queue has overflowed again since it was requested.
     pub(super) fn complete_full_scan(&self, request_id: u64) {
         let mut state = lock(&self.state);
         if state.full_scan == Some(request_id) {
@@ -114,7 +113,7 @@ impl RefreshQueue {
         }
     }
 
-    /// Waits until a session changed.
+    /// Waits until a session is queued.
     pub(super) async fn entry_added(&self) {
         self.entry_added.notified().await;
     }
@@ -165,7 +164,7 @@ mod tests {
         assert!(queue.is_pending("a"));
         let later = now + RETRY_BACKOFF_RANGE.0;
         assert_eq!(queue.pop_due(later).as_deref(), Some("a"));
-        // It changes while it is read.
+        // The session changes during the read.
         queue.add("a");
         queue.complete("a", true, later);
         assert_eq!(queue.pop_due(later).as_deref(), Some("a"));

@@ -1,4 +1,4 @@
-//! One read for all who ask for the same session at the same time.
+//! Singleflight: concurrent lookups of the same session share one read.
 
 use std::{
     collections::HashMap,
@@ -10,30 +10,29 @@ use tokio::sync::watch;
 
 use crate::locks::lock;
 
-/// Reads under way at once, each of another session; those beyond are to be tried again.
+/// Maximum concurrent reads of distinct sessions. Further ones fail with a transient error.
 const MAX_IN_FLIGHT: usize = 16_384;
 
-/// How often a read is repeated because the session changed meanwhile.
+/// Maximum number of times that a read is repeated because the session changed during it.
 const MAX_REREADS: usize = 3;
 
-/// What came of a read.
 type ReadResult = Result<Option<CachedMongoSession>, SessionReadError>;
 
-/// Why a session was not read.
+/// Error from reading a session from MongoDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SessionReadError {
     pub(super) message: String,
-    /// It may be read later although it does not change.
+    /// Whether a retry may succeed without the document changing.
     pub(super) is_transient: bool,
 }
 
-/// The reads under way, by their documents.
+/// In-flight reads, by document id.
 #[derive(Clone, Default)]
 pub(super) struct SingleFlight(Arc<Mutex<HashMap<Arc<str>, Flight>>>);
 
 struct Flight {
     outcome: watch::Receiver<Option<ReadResult>>,
-    /// The session changed since the read began: what it says may be from before.
+    /// Whether the session changed after the read began, so that the result may be outdated.
     is_stale: bool,
 }
 
@@ -48,9 +47,10 @@ impl SessionReadError {
 }
 
 impl SingleFlight {
-    /// Reads a document, or waits for a read of it that is under way. `read` is told whether it is
-    /// asked again, as what it found was overtaken. A read goes on although whoever
-    /// asked for it stops waiting: others may wait too.
+    /// Reads a document with `read`, or waits for the read that is already in flight.
+    ///
+    /// The second argument of `read` is `true` when it is repeated after an invalidation. The read
+    /// runs in its own task, so cancelling one caller does not affect the others.
     pub(super) async fn run<F>(
         &self,
         document: &str,
@@ -82,19 +82,19 @@ impl SingleFlight {
             }
         };
         let result = outcome.wait_for(Option::is_some).await;
-        // The task says something before it ends, unless it panicked.
+        // The task always sends a result unless it panics.
         let result = result.ok().and_then(|result| result.clone());
         result.unwrap_or_else(|| Err(SessionReadError::transient("a session could not be read")))
     }
 
-    /// A session changed. What is being read of it is read again; says whether there is such a read.
+    /// Marks the in-flight read of a changed session as stale. Returns whether there was one.
     pub(super) fn invalidate(&self, document: &str) -> bool {
         let mut flights = lock(&self.0);
         let flight = flights.get_mut(document);
         flight.map(|flight| flight.is_stale = true).is_some()
     }
 
-    /// All sessions changed.
+    /// Marks all in-flight reads as stale.
     pub(super) fn invalidate_all(&self) {
         for flight in lock(&self.0).values_mut() {
             flight.is_stale = true;
@@ -119,7 +119,7 @@ impl SingleFlight {
         JoinOutcome::Leader(document, tx, outcome)
     }
 
-    /// Ends a read that was not overtaken, or in any case; says whether it has ended.
+    /// Removes a completed read and returns `true`, unless it is stale and `force` is not set.
     fn try_finish(&self, document: &str, force: bool) -> bool {
         let mut flights = lock(&self.0);
         if let Some(flight) = flights.get_mut(document)

@@ -1,8 +1,9 @@
-//! Notices sessions that end, and closes their sockets.
+//! Detects ended MongoDB sessions and disconnects their sockets.
 //!
-//! On a replica set a change stream tells. Its place is kept in memory: when it breaks, the next one
-//! goes on from there, and where that is not possible all sessions of connected clients are looked at.
-//! A node that starts has no connected clients, so there is nothing to go on from. A server alone has no change streams: then they are looked at again and again.
+//! On a replica set this uses a change stream. After an error it resumes from the last token; if
+//! that is impossible, the sessions of all connected clients are scanned. The token is kept only in
+//! memory, since a restarted node has no clients. A standalone server has no change streams, so
+//! sessions are polled instead.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -17,28 +18,28 @@ use tokio::sync::mpsc;
 use super::{MongoSessionCache, SessionUpdate, WatchMode};
 use crate::{clock::now_ms, hub::Hub, locks::lock, shard::target::EndedSessionOwners};
 
-/// Pause before MongoDB is tried again.
+/// Delay before retrying after a MongoDB error.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// How often it is tried whether there are change streams by now.
+/// Interval for checking whether change streams have become available.
 const CHANGE_STREAM_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Pause between two times that the shards are asked to look at all their sockets.
+/// Minimum time between update batches, each of which makes the shards scan all their sockets.
 const UPDATE_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Sessions that changed and are read at once.
+/// Maximum concurrent reads of changed sessions.
 const MAX_CONCURRENT_READS: usize = 64;
 
-/// Sessions that one question to MongoDB is about.
+/// Number of sessions per query during a scan.
 const SCAN_BATCH_SIZE: usize = 1000;
 
 impl MongoSessionCache {
-    /// Notices ends of sessions for as long as the node lives.
+    /// Watches for ended sessions for the lifetime of the node.
     pub(crate) async fn watch(&self, hub: Arc<Hub>) {
         let updates = lock(&self.0.updates.1).take();
-        // There is one watcher.
+        // Only the first caller becomes the watcher.
         let Some(updates) = updates else { return };
-        // None has an end.
+        // None of these returns.
         tokio::join!(
             self.follow_change_streams(&hub),
             self.apply_updates(&hub, updates),
@@ -53,8 +54,8 @@ impl MongoSessionCache {
                 (_, SessionWatchError::HistoryLost) => {}
                 (at, SessionWatchError::Mongo(error)) => {
                     tracing::debug!(%error, "the change stream of sessions broke");
-                    // After a bulk write, the search from there may time out each time. A new stream
-                    // is faster, and all sessions are checked with it.
+                    // After a bulk write, resuming may time out every time. Opening a new stream
+                    // and scanning all sessions is faster.
                     resume_token = at.filter(|_| !matches!(error, MongoError::Timeout(_)));
                     self.mark_waiting();
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -66,7 +67,7 @@ impl MongoSessionCache {
         }
     }
 
-    /// Follows one change stream to its end; returns the place that it came to.
+    /// Follows one change stream until it fails, and returns its last resume token with the error.
     async fn follow_change_stream(
         &self,
         hub: &Hub,
@@ -78,7 +79,7 @@ impl MongoSessionCache {
             Err(error) => return (resume_token, error),
         };
         self.0.metrics.streams_opened.fetch_add(1, Relaxed);
-        // What was read before may have changed before the stream began.
+        // Entries cached earlier may have changed before the stream opened.
         self.0.streaming_since_ms.store(now_ms(), Relaxed);
         if !is_resuming {
             while self.scan_live_sessions(hub).await.is_none() {
@@ -90,7 +91,8 @@ impl MongoSessionCache {
         let error = loop {
             match stream.next().await {
                 Ok(None) if self.0.sessions.mongo().is_lagging() => {
-                    // It is silent as it tells what most members have. Reads are of the primary.
+                    // The stream reports only majority-committed changes, so it stalls. Poll the
+                    // primary instead.
                     self.0.streaming_since_ms.store(0, Relaxed);
                     if last_scan_at.elapsed() >= self.0.ttls.recheck {
                         last_scan_at = Instant::now();
@@ -99,17 +101,17 @@ impl MongoSessionCache {
                     }
                 }
                 Ok(None) if self.0.streaming_since_ms.load(Relaxed) == 0 => {
-                    // It tells everything again from here on.
+                    // The stream has caught up.
                     self.0.streaming_since_ms.store(now_ms(), Relaxed);
                     self.scan_live_sessions(hub).await;
                     *lock(&self.0.watch_mode) = WatchMode::ChangeStream;
                 }
                 Ok(None) => {}
                 Ok(Some(change)) => {
-                    // What is being read must not be taken for what is.
+                    // An in-flight read may return the state from before this change.
                     self.invalidate_reads(&change);
                     let permit = self.0.change_permits.clone().acquire_owned().await;
-                    // It is never closed.
+                    // The semaphore is never closed.
                     let Ok(permit) = permit else { continue };
                     self.0.send_update(SessionUpdate::Change(change, permit));
                 }
@@ -135,8 +137,7 @@ impl MongoSessionCache {
         }
     }
 
-    /// Looks at the sessions of all connected clients again and again, until it is time to try a
-    /// change stream again.
+    /// Polls the sessions of connected clients until it is time to try a change stream again.
     async fn poll_until_next_probe(&self, hub: &Hub, reason: String) {
         self.0.streaming_since_ms.store(0, Relaxed);
         let started_at = Instant::now();
@@ -148,7 +149,7 @@ impl MongoSessionCache {
         }
     }
 
-    /// Looks at the sessions of all connected clients, and notes why it has to.
+    /// Scans the sessions of connected clients once and updates the watch mode.
     async fn poll_once(&self, hub: &Hub, reason: String) {
         let round = Instant::now();
         let mode = match self.scan_live_sessions(hub).await {
@@ -162,14 +163,14 @@ impl MongoSessionCache {
         *lock(&self.0.watch_mode) = mode;
     }
 
-    /// Looks at the sessions of all connected clients, once; says how many there were, or nothing if
-    /// MongoDB did not answer.
+    /// Checks the sessions of all connected clients against MongoDB. Returns their number, or
+    /// `None` if MongoDB did not respond.
     async fn scan_live_sessions(&self, hub: &Hub) -> Option<usize> {
         self.0.metrics.full_scans.fetch_add(1, Relaxed);
         let live: HashSet<Arc<str>> = hub.live_sessions().await;
         let mut known = Vec::new();
         for sid in live {
-            // Of the embedded ones nothing is known here.
+            // Embedded sessions are not in this cache and are skipped.
             let document = self.0.document_id(&sid);
             known.extend(self.0.lookup_cached(&document, &sid).await);
         }
@@ -209,8 +210,9 @@ impl MongoSessionCache {
         Some(known.len())
     }
 
-    /// Carries out what the change stream tells and what reads found. It makes no read of a single
-    /// session: one that takes long would hold up all logouts.
+    /// Applies updates from the change stream and from reads to the shards, in batches.
+    ///
+    /// Individual sessions are not read here, because one slow read would delay all logouts.
     async fn apply_updates(&self, hub: &Hub, mut updates: mpsc::UnboundedReceiver<SessionUpdate>) {
         let mut changes = Vec::new();
         while updates
@@ -232,7 +234,7 @@ impl MongoSessionCache {
                     }
                     SessionUpdate::Restored(sid, expires_ms) => {
                         if ended.contains_key(&sid) {
-                            // The sockets of the login before go first.
+                            // Disconnect the sockets of the previous login first.
                             let before = (std::mem::take(&mut ended), std::mem::take(&mut moved));
                             self.notify_shards(hub, before.0, before.1).await;
                         }
@@ -246,7 +248,8 @@ impl MongoSessionCache {
                         ended.extend(self.session_id_of(&document).await.map(|sid| (sid, None)));
                         self.evict(&document).await;
                     }
-                    // What is being read would be undone by what was known before.
+                    // A refresh is pending, and updating the old cached row could overwrite its
+                    // result.
                     SessionChange::ExpiryChanged(document, _)
                         if self.0.refresh_queue.is_pending(&document) =>
                     {
@@ -258,13 +261,14 @@ impl MongoSessionCache {
                         }
                     }
                     SessionChange::Changed(document) => {
-                        // Most are of nobody who lives here.
+                        // Most changes concern sessions that this node has not cached.
                         if !matches!(self.lookup_row(&document).await, Ok(None)) {
                             self.0.refresh_queue.add(&document);
                         }
                     }
                     SessionChange::AllDeleted => {
-                        // They are not there any more; whoever is, is closed.
+                        // The collection is gone; a scan disconnects every client whose session is
+                        // missing.
                         while self.scan_live_sessions(hub).await.is_none() {
                             tokio::time::sleep(RETRY_DELAY).await;
                         }
@@ -276,7 +280,7 @@ impl MongoSessionCache {
         }
     }
 
-    /// Reads the sessions that changed, several at once, each until that has worked.
+    /// Reads the queued sessions concurrently, retrying each until it succeeds.
     async fn run_refresh_queue(&self, hub: &Hub) {
         let queue = &self.0.refresh_queue;
         let mut reads = FuturesUnordered::new();
@@ -295,23 +299,23 @@ impl MongoSessionCache {
                     queue.complete(&document, is_done, Instant::now());
                 });
             }
-            // All are cancel-safe.
+            // All branches are cancel-safe.
             tokio::select! {
                 Some(()) = reads.next() => {}
                 () = queue.entry_added() => {}
-                // For those that are tried again.
+                // Wake up for retries that become due.
                 () = tokio::time::sleep(RETRY_DELAY) => {}
             }
         }
     }
 
-    /// Reads a session that changed, if somebody here lives under it. If it ended, or is another's,
-    /// the read tells that. Says whether no more is to be done.
+    /// Reads a changed session again if it is cached. The read itself reports an ended or
+    /// reassigned session. Returns `false` if it should be retried.
     async fn refresh_session(&self, document: &str) -> bool {
         let before = match self.lookup_row(document).await {
             Ok(Some(before)) => before,
             Ok(None) => return true,
-            // The store may know it later.
+            // The store may recover.
             Err(_) => return false,
         };
         match self.read(document, &before.id, true).await {
@@ -321,7 +325,7 @@ impl MongoSessionCache {
                 true
             }
             Ok(_) => true,
-            // Whoever comes with it is checked again; whoever is here stays, as while MongoDB is away.
+            // Connected clients stay, as during a MongoDB outage; new ones are checked again.
             Err(error) => {
                 let reason = error.message;
                 tracing::warn!(reason, "a session that changed could not be read");
@@ -330,7 +334,7 @@ impl MongoSessionCache {
         }
     }
 
-    /// Notes another end; gives the session, if it is known here.
+    /// Updates the expiry of a cached session and returns its id, or `None` if it is not cached.
     async fn update_expiry(&self, document: &str, expires_ms: u64) -> Option<String> {
         let mut row = self.row(document).await?;
         row.expires_ms = expires_ms;
@@ -349,8 +353,8 @@ impl MongoSessionCache {
         }
     }
 
-    /// The session of a document, if somebody here may live under it. A store that fails knows
-    /// nobody, but the document's `_id` may tell.
+    /// Returns the session id of a cached document. If the store fails, tries to derive it from the
+    /// document's `_id`.
     async fn session_id_of(&self, document: &str) -> Option<String> {
         match self.lookup_row(document).await {
             Ok(row) => row.map(|row| row.id),

@@ -1,4 +1,4 @@
-//! The running daemon, over its admin socket.
+//! HTTP client for the daemon's admin socket.
 
 use std::fs::File;
 use std::io;
@@ -17,10 +17,10 @@ use tokio::net::UnixStream;
 use super::AdminError;
 use crate::{app::admin_rpc::AdminCall, cli::backup::write_chunk};
 
-/// Far above what a page of sessions or all users of a large node take.
+/// Response size limit, far above a page of sessions or the user list of a large node.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// Hashing a password on a busy machine takes seconds, not minutes.
+/// Generous, because hashing a password can take seconds on a busy machine.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Method, path and body.
@@ -32,34 +32,34 @@ pub(super) struct Client {
     socket: PathBuf,
 }
 
-/// Why the daemon did not do what was asked. Except for `Lost` nothing has changed.
+/// Error from a request to the daemon. Nothing has changed, except possibly after `NoResponse`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
-    /// No daemon listens there, so that its store may be opened.
+    /// No daemon is listening, so the store may be opened directly.
     #[error("no daemon listens on {}", .0.display())]
     NotRunning(PathBuf),
-    /// The socket cannot be reached.
+    /// Connecting to the socket failed.
     #[error("cannot connect to {}: {error}{}", socket.display(), permission_hint(error))]
     Unreachable { socket: PathBuf, error: io::Error },
-    /// The connection ended before an answer came; the call may have been performed.
+    /// The request timed out or the connection closed. The call may have been performed.
     #[error("the daemon on {} did not answer: {reason}", socket.display())]
     NoResponse {
         socket: PathBuf,
-        /// What went wrong on the way.
+        /// The underlying error.
         reason: String,
     },
-    /// The daemon says no.
+    /// The daemon returned an error.
     #[error("{message}")]
     Rejected {
-        /// What kind of refusal it is.
+        /// Machine-readable error code.
         code: String,
-        /// The reason, for people.
+        /// Human-readable error message.
         message: String,
     },
 }
 
 impl Client {
-    /// Connects to the daemon that keeps its socket at this path.
+    /// Connects to the admin socket at `socket`.
     pub(super) async fn connect(socket: &Path) -> Result<Self, ClientError> {
         let stream = UnixStream::connect(socket)
             .await
@@ -75,7 +75,7 @@ impl Client {
         let (requests, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| no_response(socket, &error))?;
-        // It ends with the requests; what ends it early, each request is told.
+        // The task ends when `requests` is dropped. Connection errors are reported to each request.
         tokio::spawn(connection);
         Ok(Self {
             requests,
@@ -83,12 +83,12 @@ impl Client {
         })
     }
 
-    /// Asks the daemon, and returns its answer.
+    /// Sends an account call and returns the response.
     pub(super) async fn perform(&mut self, call: &AdminCall) -> Result<Value, ClientError> {
         self.request(call.to_http()).await
     }
 
-    /// Asks the daemon at a path.
+    /// Sends a request without a body and returns the response.
     pub(super) async fn request_path(
         &mut self,
         method: &'static str,
@@ -97,7 +97,7 @@ impl Client {
         self.request((method, path.to_owned(), None)).await
     }
 
-    /// Writes what the daemon answers at a path into a file.
+    /// Streams the response for `path` into `out`.
     pub(super) async fn download(&mut self, path: &str, out: &mut File) -> Result<(), AdminError> {
         let request = Request::builder()
             .uri(path)

@@ -1,4 +1,4 @@
-//! The store, opened here because no daemon has it open.
+//! Direct access to the store, for when no daemon is running.
 
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -19,30 +19,29 @@ use crate::{
     config::Config,
 };
 
-/// The number of the user who may do anything.
 const ROOT_UID: u32 = 0;
 
-/// The accounts of a node that does not run.
+/// The store and accounts of a stopped node.
 pub(super) struct DirectStore {
     store: Store,
     accounts: Accounts,
 }
 
-/// Why the store did not do what was asked.
+/// Error from accessing the store directly.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DirectError {
-    /// There is no folder to hold a store.
+    /// The data directory does not exist.
     #[error(
         "no daemon runs and there is no folder {0}; name the node's with --config or --data-dir"
     )]
     NoDataDir(String),
-    /// Files that root makes here could not be read by the daemon.
+    /// The caller is root and would create files that the daemon's user cannot read.
     #[error("{dir} belongs to user {owner}; run this as that user: sudo -u '#{owner}' tidings …")]
     WrongOwner { dir: String, owner: u32 },
-    /// The store does not open.
+    /// Opening the store failed.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// What was asked is not possible, or the store failed.
+    /// The call was invalid or the store failed.
     #[error(transparent)]
     Account(#[from] AccountError),
 }
@@ -57,15 +56,16 @@ impl DirectError {
 }
 
 impl DirectStore {
-    /// Opens the store. Its folder is made, but not the data folder: a wrong path must not
-    /// quietly become an empty node.
+    /// Opens or creates the store. The data directory must exist, so that a mistyped path does not
+    /// silently create an empty node.
     pub(super) async fn open(config: &Config) -> Result<Self, DirectError> {
         check_data_dir(&config.node.data_dir)?;
-        // Nothing else waits on this runtime while the store opens.
+        // Blocking is fine: nothing else runs on this runtime.
         let (store, _report) = Store::open(StoreConfig::new(config.node.store_dir()))?;
         let options = AccountOptions {
             session_ttl: config.auth.session_ttl,
-            // The other nodes are told when the daemon starts. Its settings may not be the ones given here.
+            // Keep tombstones for replication at the next start: the daemon's settings may differ
+            // from these.
             is_clustered: true,
             ..AccountOptions::default()
         };
@@ -73,12 +73,11 @@ impl DirectStore {
         Ok(Self { store, accounts })
     }
 
-    /// Performs one call.
     pub(super) async fn perform(&self, call: &AdminCall) -> Result<Value, DirectError> {
         Ok(perform(&self.accounts, call.clone(), now_ms()).await?)
     }
 
-    /// Writes a backup into a file.
+    /// Writes a backup to `out`.
     pub(super) async fn backup(&self, config: &Config, out: &mut File) -> Result<(), AdminError> {
         let extra_files =
             backup::read_extra_files(&config.node.data_dir).map_err(AdminError::Write)?;
@@ -96,13 +95,13 @@ impl DirectStore {
         Ok(())
     }
 
-    /// Makes sure that all is on disk.
+    /// Flushes and closes the store.
     pub(super) async fn close(self) -> Result<(), DirectError> {
         Ok(self.store.close().await.map_err(AccountError::from)?)
     }
 }
 
-/// Whether files may be made there: the folder is, and this user's files are the daemon's.
+/// Checks that `dir` exists and that the daemon could read the files that this user creates in it.
 pub(in crate::cli) fn check_data_dir(dir: &Path) -> Result<(), DirectError> {
     check_data_dir_as(dir, rustix::process::geteuid().as_raw())
 }

@@ -1,4 +1,4 @@
-//! The certificate that clients are to be shown.
+//! Checks the TLS certificate.
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 

@@ -1,4 +1,4 @@
-//! The cluster's key, and the nodes that this one begins with.
+//! Checks the cluster key and the connectivity to the seed nodes.
 
 use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::Path};
 
@@ -15,12 +15,12 @@ use crate::{config::KeySource, gateway::ListenAddresses};
 
 const TOPIC: &str = "cluster";
 
-/// A node's certificate is valid from this long before it was minted, and minted anew after
-/// `RENEWED`; see `identity` of the cluster.
+/// A node's certificate is backdated by this much and reissued after `CERT_RENEWAL_SECS`; see
+/// `identity` in the cluster crate.
 const CERT_BACKDATE_SECS: i64 = 3600;
 const CERT_RENEWAL_SECS: i64 = 8 * 3600;
 
-/// What clocks may differ by.
+/// Clock skew that is not reported.
 const MAX_CLOCK_SKEW_SECS: i64 = 5;
 
 pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
@@ -53,7 +53,7 @@ pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
     findings
 }
 
-/// Turns the running node's own report into findings.
+/// Converts the running node's health report into findings.
 fn assess_report(report: &serde_json::Value) -> Vec<Finding> {
     let strings = |key: &str| {
         let items = report[key].as_array().into_iter().flatten();
@@ -173,13 +173,14 @@ fn assess_probe(
     }
 }
 
-/// When a node has minted its certificate by its own clock.
+/// Returns when a peer issued its certificate, by the peer's clock.
 fn certificate_issued_at(certificate: &[u8]) -> Option<i64> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     Some(parsed.validity().not_before.timestamp() + CERT_BACKDATE_SECS)
 }
 
-/// How many seconds a clock is apart at least from one that has minted a certificate that is in use.
+/// Returns a lower bound, in seconds, on the clock skew to a peer whose current certificate was
+/// issued at `issued_at`. Returns 0 if that is negligible.
 fn min_clock_skew(issued_at: i64, now: i64) -> i64 {
     let behind = issued_at - now;
     let ahead = now - issued_at - CERT_RENEWAL_SECS;

@@ -1,4 +1,4 @@
-//! The data folder, the disk under it, and the store in it.
+//! Checks the data directory, its disk and the store.
 
 use std::{
     fs::{self, Metadata},
@@ -16,14 +16,14 @@ const DATA_DIR_TOPIC: &str = "data folder";
 const DISK_TOPIC: &str = "disk";
 const STORE_TOPIC: &str = "store";
 
-/// What to do where storage does not work.
+/// Advice for a stuck or failed store.
 const RESTART_ADVICE: &str = "the node ends by itself and is started anew, unless its disk does not work: \
                        see dmesg and mount; docs/trouble.md, When storage does not work";
 
-/// Below it the store refuses to write; see `StoreConfig`.
+/// Free space below which the store rejects writes; see `StoreConfig`.
 const MIN_FREE_BYTES: u64 = 64 << 20;
 
-/// Below it somebody should look.
+/// Free space below which a warning is reported.
 const LOW_FREE_BYTES: u64 = 1 << 30;
 
 pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
@@ -100,7 +100,7 @@ fn check_disk(path: &Path) -> Option<Finding> {
     Some(assess_disk(free, kind))
 }
 
-/// Kinds of file systems on which a store is in danger, by the numbers of `statfs(2)`, and why.
+/// File systems that are unsafe for the store, by `statfs(2)` magic number, with the reason.
 const RISKY_FILESYSTEMS: [(&[(u64, &str)], &str); 4] = [
     (
         &[(0x6969, "NFS"), (0xff53_4d42, "CIFS"), (0xfe53_4d42, "SMB")],
@@ -136,7 +136,7 @@ fn assess_disk(free: u64, kind: u64) -> Finding {
     Finding::ok(DISK_TOPIC, label)
 }
 
-/// What the running node says; else what can be seen without opening it.
+/// Reports the store's health from the running node, or else from inspecting it without opening it.
 fn check_store(
     context: &CheckContext,
     inspection: Result<&StoreInspection, &io::Error>,
@@ -181,7 +181,7 @@ fn assess_store(inspection: &StoreInspection) -> Finding {
     Finding::ok(STORE_TOPIC, "the last run closed it; each start checks it")
 }
 
-/// What lies beside the store, whether a node runs or not.
+/// Reports leftovers next to the store: copies of a damaged store and interrupted restores.
 fn check_leftovers(inspection: &StoreInspection) -> Vec<Finding> {
     let mut findings = Vec::new();
     if inspection.corrupt_copies > 0 {

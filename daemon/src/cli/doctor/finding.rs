@@ -1,33 +1,33 @@
-//! What was found, and how it is said. Pure.
+//! PURE: results of checks and their text format.
 
 use std::fmt::Write;
 
 use serde::Serialize;
 
-/// How bad it is.
+/// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Severity {
-    /// As it should be.
+    /// No action is needed.
     Ok,
-    /// It works, and may fail or be slow one day.
+    /// Works now, but may fail or become slow.
     Warning,
-    /// It does not work.
+    /// Does not work.
     Problem,
 }
 
-/// One thing that was looked at.
+/// Result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Finding {
-    /// What it is about.
+    /// Component that was checked.
     #[serde(rename = "about")]
     pub(super) topic: &'static str,
     #[serde(rename = "mark")]
     pub(super) severity: Severity,
-    /// What was seen.
+    /// Description of the result.
     #[serde(rename = "what")]
     pub(super) message: String,
-    /// What to do.
+    /// Suggested fix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) advice: Option<String>,
 }
@@ -54,14 +54,13 @@ impl Finding {
         Self::new(topic, Severity::Problem, message)
     }
 
-    /// Says what to do.
     pub(super) fn with_advice(mut self, advice: impl Into<String>) -> Self {
         self.advice = Some(advice.into());
         self
     }
 }
 
-/// One line for each.
+/// Formats findings as aligned text, one per line.
 pub(super) fn format_report(findings: &[Finding]) -> String {
     let width = findings.iter().map(|it| it.topic.len()).max();
     let width = width.unwrap_or_default();
@@ -78,7 +77,7 @@ pub(super) fn format_report(findings: &[Finding]) -> String {
             Severity::Warning => "warning",
             Severity::Problem => "problem",
         };
-        // What others say may have more lines than one.
+        // Messages from other sources may span several lines.
         let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
         let advice = advice.as_ref().map(|it| format!(" → {it}"));
         let advice = advice.unwrap_or_default();

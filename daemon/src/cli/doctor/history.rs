@@ -1,23 +1,23 @@
-//! Whether the history of recoverable rooms has the memory that it needs.
+//! Checks the memory use of the recovery history.
 
 use super::{CheckContext, Finding};
 
 const TOPIC: &str = "history";
 
-/// What the running node says; of another there is nothing to see.
+/// Checks the running node's report. Returns nothing if there is none.
 pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
     let Some(report) = context.node.report() else {
         return Vec::new();
     };
     let field = |key: &str| report["recovery"][key].as_u64();
     let (Some(bytes), Some(limit)) = (field("bytes"), field("limit")) else {
-        // A node of an earlier version, not restarted yet.
+        // The node still runs an earlier version that does not report this.
         return Vec::new();
     };
     vec![assess_memory(bytes, limit)]
 }
 
-/// As the alert `TidingsHistoryFull` does.
+/// Warns above 90% of the limit, like the `TidingsHistoryFull` alert.
 fn assess_memory(bytes: u64, limit: u64) -> Finding {
     let usage = format!("it takes {} of {} KiB", bytes >> 10, limit >> 10);
     if bytes as f64 <= 0.9 * limit as f64 {

@@ -1,4 +1,4 @@
-//! Whether the application's URLs answer that are told of clients.
+//! Checks that the application's hook URLs are reachable.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::dial;
 
 const TOPIC: &str = "hooks";
 
-/// How long a server may take to accept.
+/// Timeout for the TCP connection to a hook.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the running node says of each, and whether there is a server at all.
+/// Reports each hook's status from the running node, and tries to connect to its server.
 pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
     let reported = context
         .node
@@ -43,7 +43,7 @@ async fn try_connect(url: &str) -> Result<(), String> {
     }
 }
 
-/// As the alert `TidingsHookDown` does.
+/// Warns about a failing hook, like the `TidingsHookDown` alert.
 fn assess_hook(hook: &Value) -> Finding {
     let url = hook["url"].as_str().unwrap_or_default();
     match hook["trouble"].as_str() {

@@ -1,10 +1,10 @@
-//! Whether namespaces that need a Socket.IO server have one.
+//! Checks that linked namespaces have a Socket.IO server.
 
 use super::{CheckContext, Finding};
 
 const TOPIC: &str = "link";
 
-/// What the running node says; of another there is nothing to see.
+/// Checks the running node's report. Returns nothing if there is none.
 pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
     let servers = context.node.report().map(|report| &report["backends"]);
     let servers = servers.filter(|servers| servers.is_object());
@@ -16,7 +16,7 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
     vec![assess_links(linked, waiting)]
 }
 
-/// As the alert `TidingsNoBackend` does.
+/// Warns if no server is linked, like the `TidingsNoBackend` alert.
 fn assess_links(linked: usize, waiting: u64) -> Finding {
     if linked > 0 {
         return Finding::ok(

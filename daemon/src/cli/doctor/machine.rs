@@ -1,4 +1,4 @@
-//! Open files, the clock, and what the kernel allows.
+//! Checks the open file limit, the clock and kernel parameters.
 
 use std::{path::Path, time::UNIX_EPOCH};
 
@@ -10,10 +10,10 @@ use crate::{
     gateway::{LISTEN_BACKLOG, RESERVED_FILES, file_limit},
 };
 
-/// Clients that a node should have room for.
+/// Minimum number of clients that the open file limit should allow.
 const MIN_CLIENT_CAPACITY: u64 = 1000;
 
-/// How many files may be open.
+/// Checks the running node's open file limit, or else that of this process.
 pub(super) fn check_open_files(context: &CheckContext) -> Vec<Finding> {
     let report = context.node.report();
     let node_limit = report.and_then(|report| report["openFiles"]["limit"].as_u64());
@@ -48,7 +48,7 @@ fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -
     )
 }
 
-/// The clock, and the kernel's bounds.
+/// Checks the system clock and the network sysctls.
 pub(super) fn check_kernel_and_clock(context: &CheckContext) -> Vec<Finding> {
     let program = std::env::current_exe().ok();
     let built_at = program.and_then(|path| mtime(&path)).unwrap_or(0);
@@ -80,26 +80,27 @@ pub(super) fn check_kernel_and_clock(context: &CheckContext) -> Vec<Finding> {
     findings
 }
 
-/// Where a store has what was written last.
+/// Directories of the store that hold its most recently written files.
 const STORE_SUBDIRS: [&str; 3] = ["", "sled", "history"];
 
-/// When the newest file in a folder was changed.
+/// Returns the latest modification time of the files in `dir`.
 fn newest_mtime(dir: &Path) -> Option<i64> {
     let files = dir.read_dir().ok()?.flatten();
     files.filter_map(|file| mtime(&file.path())).max()
 }
 
-/// When a file was changed, Unix seconds.
+/// Returns a file's modification time in Unix seconds.
 fn mtime(path: &Path) -> Option<i64> {
     let mtime = path.metadata().ok()?.modified().ok()?;
     let since = mtime.duration_since(UNIX_EPOCH).ok()?;
     since.as_secs().try_into().ok()
 }
 
-/// A clock that runs freely is not noticed here, but beside others': see `cluster` and `mongo`.
+/// Detects a clock that is behind the modification time of the program or the store. Drift is
+/// detected by the `cluster` and `mongo` checks instead.
 fn assess_clock(now: i64, program: i64, store: i64) -> Finding {
     const TOPIC: &str = "clock";
-    /// Disks of other machines have other clocks.
+    /// Network file systems use another machine's clock.
     const MAX_CLOCK_SKEW_SECS: i64 = 60;
     let timestamp = rfc3339(u64::try_from(now).unwrap_or_default().saturating_mul(1000));
     for (reference, message) in [

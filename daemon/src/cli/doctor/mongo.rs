@@ -1,5 +1,5 @@
-//! The MongoDB that an application shares: whether it is there, and whether this node may do there
-//! what it is configured for. Nothing is written.
+//! Checks that MongoDB is reachable and grants the privileges that the configuration needs.
+//! Read-only.
 
 use std::collections::BTreeSet;
 
@@ -13,16 +13,16 @@ use crate::{
 
 const TOPIC: &str = "mongodb";
 
-/// What clocks may differ by, milliseconds, beside the time that an answer takes.
+/// Clock skew that is not reported, in addition to the request latency.
 const MAX_CLOCK_SKEW_MS: i64 = 2000;
 
-/// A right that is needed on a collection, and for what.
+/// A privilege that the configuration needs on a collection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RequiredPrivilege {
     collection: String,
     action: &'static str,
     purpose: &'static str,
-    /// Whether there is another way without it.
+    /// Whether the feature fails without it, rather than falling back to polling.
     is_essential: bool,
 }
 
@@ -68,7 +68,7 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
         Err(error) => findings.push(connection_problem(&error)),
     }
     for (collection, field, key) in configured_fields(config) {
-        // Where it may not be read, that has been said.
+        // A collection that cannot be read has already been reported.
         let has = async |field: &str| mongo.has_field(collection, field, &[]).await;
         if matches!(has(field).await, Ok(false)) && matches!(has("_id").await, Ok(true)) {
             let message = format!("no document of {name}.{collection} has the field {field}");
@@ -96,7 +96,7 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
     findings
 }
 
-/// The conditions of all filters, each with its collection and its setting.
+/// Returns every filter condition with its collection and the name of its setting.
 fn conditions(config: &Config) -> Vec<(&str, &Condition, String)> {
     let mut filters = Vec::new();
     for (name, channel) in &config.channels {
@@ -133,7 +133,7 @@ fn conditions(config: &Config) -> Vec<(&str, &Condition, String)> {
     conditions.collect()
 }
 
-/// The fields that settings name: in which collection, and where that is said.
+/// Returns every field that the settings refer to, as (collection, field, setting).
 fn configured_fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
     let filtered = conditions(config).into_iter();
     let mut fields: BTreeSet<_> = filtered
@@ -167,9 +167,10 @@ fn connection_problem(error: &MongoError) -> Finding {
     Finding::problem(TOPIC, error.to_string()).with_advice(advice)
 }
 
-/// `now` was taken some seconds ago at most.
+/// Reports clock skew to the server. `now_ms` was sampled before the other checks, so it may be
+/// several seconds old.
 fn assess_clock(now_ms: i64, server_ms: i64) -> Option<Finding> {
-    /// How long looking at the rest may have taken.
+    /// Upper bound on the age of `now_ms`.
     const MAX_CHECK_DURATION_MS: i64 = 30_000;
     let ahead = server_ms - now_ms;
     let skew = match ahead {
@@ -250,7 +251,8 @@ async fn check_privileges(
                 .map(|it| missing_privilege(it, database)),
         );
     } else {
-        // Nobody has logged in: the server may ask for that or not.
+        // The connection is unauthenticated. Try reading, as the server may not require
+        // authentication.
         for need in required.iter().filter(|need| need.action == "find") {
             match mongo.check_readable(&need.collection).await {
                 Err(MongoError::AccessDenied(_)) => {

@@ -1,4 +1,4 @@
-//! Whether the node can listen where it shall.
+//! Checks that the configured addresses are free, or are in use by the running node.
 
 use std::{
     io,
@@ -41,7 +41,7 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
                 return vec![Finding::warning(TOPIC, message).with_advice("restart the node")];
             }
         };
-        // What it says of the cluster is where others reach it.
+        // For the cluster, the node reports its advertised address.
         let cluster = configured
             .iter_mut()
             .find(|(_, name, _)| *name == "cluster");
@@ -50,7 +50,7 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
                 Some(_) => "cluster.advertise",
                 None => "cluster.listen",
             };
-            // An address that the settings leave open is right, whichever was found.
+            // If the settings do not fix the address, any detected one is correct.
             let at = config.cluster.address().or(listening.cluster);
             *configured = (key, "cluster", at.unwrap_or(configured.2));
         }
@@ -60,7 +60,7 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
         return configured.iter().map(ours).collect();
     }
     let free = |(key, name, address): (&'static str, &str, SocketAddr)| {
-        // As the node does: TCP may be bound while connections of an earlier run linger.
+        // Bind as the node does: TCP succeeds even while connections of an earlier run linger.
         let bound = match name {
             // The node falls back to IPv4 where the kernel has no IPv6.
             "cluster" if address.ip().is_unspecified() => match UdpSocket::bind(address) {
@@ -81,7 +81,7 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
         .collect()
 }
 
-/// Whether systemd listens no more for a node that would not start.
+/// Reports if systemd has stopped `tidings.socket` because the node repeatedly failed to start.
 fn check_socket_unit() -> Option<Finding> {
     let args = ["show", "--property=Result", "--value", "tidings.socket"];
     let output = Command::new("systemctl").args(args).output().ok()?;
@@ -93,7 +93,7 @@ fn check_socket_unit() -> Option<Finding> {
     })
 }
 
-/// Where the node listens under a name, and whether systemd has chosen it.
+/// Returns the address of the named listener, and whether it came from socket activation.
 fn actual_address(listening: &ListenAddresses, name: &str) -> Option<(SocketAddr, bool)> {
     let at = match name {
         "public" => Some(listening.public),
@@ -117,7 +117,7 @@ fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, 
             TOPIC,
             format!("{key}: systemd listens on {at} for the node"),
         ),
-        // Port 0 is any.
+        // Port 0 matches any port.
         Some((at, _))
             if at == configured || (configured.port() == 0 && at.ip() == configured.ip()) =>
         {

@@ -1,22 +1,21 @@
-//! One user's books: opening holdings, and the orders that change them through the day.
+//! A simulated user's account: opening positions and the day's orders.
 
 use super::price::{INSTRUMENTS, Instrument, PriceSource, hash, is_share, mix, unit_interval};
 use super::{DAY_MS, day_start};
 
-/// Every user places one order in each of these periods.
+/// Each user places one order per period.
 const ORDER_PERIOD_MS: u64 = 7_000;
 
-/// Orders fall into the first part of their period, so two are never closer than the rest of it.
+/// Orders fall within this first part of their period, which keeps consecutive ones apart.
 const ORDER_SPREAD_MS: u64 = 5_000;
 
-/// Instruments a user deals in.
 const INSTRUMENTS_PER_USER: usize = 6;
 
-/// Cash in the morning, and the worth of each holding then, in whole currency units.
+/// Cash and the value of each position at the start of the day, in whole currency units.
 const OPENING_CASH: i64 = 60_000;
 const OPENING_POSITION_VALUE: i64 = 15_000;
 
-/// One order in this many is refused by the venue, for one of [`REFUSALS`].
+/// One in this many orders is rejected, for one of the [`REJECTION_REASONS`].
 const REJECT_ONE_IN: u64 = 7;
 const REJECTION_REASONS: [&str; 3] = [
     "The price moved beyond the limit",
@@ -24,7 +23,7 @@ const REJECTION_REASONS: [&str; 3] = [
     "The instrument is halted",
 ];
 
-/// Which way an order went.
+/// Side of an order.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Side {
     Buy,
@@ -40,17 +39,17 @@ impl Side {
     }
 }
 
-/// How an order ended.
+/// Result of an order.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Outcome {
     Executed { price: i64 },
     Failed { reason: &'static str },
 }
 
-/// An order and its end.
+/// An order and its result.
 #[derive(Debug)]
 pub(super) struct Trade {
-    /// Unique for the user and the same after a restart.
+    /// Unique per user and stable across restarts.
     pub(super) number: u64,
     pub(super) at_ms: u64,
     pub(super) instrument: &'static Instrument,
@@ -59,24 +58,24 @@ pub(super) struct Trade {
     pub(super) outcome: Outcome,
 }
 
-/// The books of one user.
+/// One user's simulated account.
 #[derive(Debug)]
 pub(super) struct Account {
-    /// What makes this user's orders differ from others'.
+    /// Seed that makes this user's orders differ from those of others.
     user_seed: u64,
-    /// Chosen once: what the user deals in.
+    /// Instruments that the user trades, chosen once.
     instruments: Vec<&'static Instrument>,
-    /// The books of the day; empty before the first [`Account::advance`].
+    /// Today's books. `None` before the first [`Account::advance`].
     books: Option<Books>,
 }
 
 #[derive(Debug)]
 struct Books {
     opened_ms: u64,
-    /// Orders up to this time are in the books.
+    /// Time up to which orders have been applied.
     until_ms: u64,
     cash: i64,
-    /// Parallel to the account's instruments.
+    /// Position sizes, indexed like the account's instruments.
     quantities: Vec<i64>,
 }
 
@@ -117,12 +116,12 @@ impl Account {
             .collect()
     }
 
-    /// Forgets the books; the next [`Account::advance`] opens those of its day.
+    /// Discards the books. The next [`Account::advance`] rebuilds them for its day.
     pub(super) fn reset(&mut self) {
         self.books = None;
     }
 
-    /// A part of `period` that differs between users.
+    /// Returns a per-user offset within `period`.
     pub(super) fn stagger(&self, period: u64) -> u64 {
         self.user_seed % period
     }
@@ -131,7 +130,7 @@ impl Account {
         self.books.as_ref().map_or(0, |books| books.cash)
     }
 
-    /// What is held, without what was sold off.
+    /// Returns the non-empty positions.
     pub(super) fn positions(&self) -> impl Iterator<Item = (&'static Instrument, i64)> {
         let quantities = self.books.iter().flat_map(|books| &books.quantities);
         self.instruments
@@ -141,7 +140,7 @@ impl Account {
             .filter(|&(_, held)| held > 0)
     }
 
-    /// Cash and holdings at the prices of a time.
+    /// Returns the value of cash and positions at the prices of `at_ms`.
     pub(super) fn total(&self, prices: &PriceSource, at_ms: u64) -> i64 {
         let held = self
             .positions()
@@ -149,7 +148,7 @@ impl Account {
         self.cash() + held.sum::<i64>()
     }
 
-    /// What the account was worth when the books of the day were opened.
+    /// Returns the account's value at the start of the day.
     pub(super) fn opening_total(&self, prices: &PriceSource, opened_ms: u64) -> i64 {
         let books = self.opening_books(prices, opened_ms);
         books.total_value(prices, &self.instruments, opened_ms)
@@ -197,7 +196,8 @@ impl Books {
         }
     }
 
-    /// The more of the account is cash, the likelier a purchase: holdings drift back to one half.
+    /// Buys with a probability equal to the share of cash, so that positions drift back to half of
+    /// the account.
     fn choose_side(
         &self,
         prices: &PriceSource,
@@ -254,7 +254,7 @@ fn order_time(user_seed: u64, number: u64) -> u64 {
     number * ORDER_PERIOD_MS + mix(user_seed ^ mix(!number)) % ORDER_SPREAD_MS
 }
 
-/// Shares worth between 500 and 4,000 currency units; at least one.
+/// Returns a number of shares worth 500 to 4,000 currency units, and at least one.
 fn quantity(price: i64, random: u64) -> i64 {
     let worth = (500 + (random % 3_500) as i64) * super::price::PRICE_SCALE;
     (worth / price).max(1)

@@ -1,32 +1,33 @@
-//! What is quoted, and the price of it at any time.
+//! The demo's instruments and their price model.
 //!
-//! A price is its base times the exponential of several layers of seeded noise, slow layers wide
-//! and fast ones narrow. That looks like a random walk, is never negative, and needs no history.
+//! A price is a base value times the exponential of several layers of seeded noise, of which the
+//! slow ones have the largest amplitude. The result resembles a random walk, is never negative and
+//! needs no history.
 
-/// Parts of one currency unit in an amount: four decimals, as currency pairs are quoted.
+/// Fixed-point scale of amounts: four decimals, as in currency pair quotes.
 pub(super) const PRICE_SCALE: i64 = 10_000;
 
-/// Something that is quoted.
+/// A quoted instrument.
 #[derive(Debug)]
 pub(super) struct Instrument {
-    /// The name it is watched by; a legal watchlist symbol.
+    /// Ticker, which must be a valid watchlist symbol.
     pub(super) symbol: &'static str,
-    /// The price that the noise plays around.
+    /// Price around which the noise fluctuates.
     base: f64,
-    /// How wide the price swings, 1 being an ordinary share.
+    /// Relative size of price swings; 1 is a typical stock.
     volatility: f64,
-    /// Digits of the price after the point.
+    /// Decimal places of the price.
     decimals: u32,
-    /// Units that change hands in a whole day.
+    /// Units traded per day.
     daily_volume: f64,
 }
 
-/// Whether it is a share: nothing else is traded.
+/// Returns whether `symbol` is a stock. Only stocks are traded.
 pub(in crate::demo) fn is_share(symbol: &str) -> bool {
     symbol.chars().all(|c| c.is_ascii_uppercase() || c == '.')
 }
 
-/// (period in milliseconds, share of the swing): the layers of noise, slowest first.
+/// Noise layers as (period in milliseconds, weight), slowest first.
 const NOISE_LAYERS: [(u64, f64); 6] = [
     (5 * 24 * 3_600_000, 0.060),
     (8 * 3_600_000, 0.020),
@@ -36,10 +37,10 @@ const NOISE_LAYERS: [(u64, f64); 6] = [
     (15_000, 0.001),
 ];
 
-/// Share of the swing that is new at every step.
+/// Weight of the white noise that is added at every step.
 const STEP_NOISE_WEIGHT: f64 = 0.000_4;
 
-/// The source of every price.
+/// Deterministic source of prices and volumes.
 #[derive(Debug)]
 pub(super) struct PriceSource {
     seed: u64,
@@ -50,13 +51,14 @@ impl PriceSource {
         Self { seed }
     }
 
-    /// The number of the price's last change: instruments change at their own pace, one to two
-    /// times a second.
+    /// Returns the index of the latest price change. Each instrument changes once or twice a
+    /// second.
     pub(super) fn step(&self, instrument: &Instrument, at_ms: u64) -> u64 {
         at_ms / self.step_interval_ms(instrument)
     }
 
-    /// The price at a time, in parts of [`UNIT`], rounded to the decimals of the instrument.
+    /// Returns the price at `at_ms`, scaled by [`PRICE_SCALE`] and rounded to the instrument's
+    /// decimals.
     pub(super) fn price(&self, instrument: &Instrument, at_ms: u64) -> i64 {
         let name = self.instrument_seed(instrument);
         let step = self.step(instrument, at_ms);
@@ -73,17 +75,17 @@ impl PriceSource {
         (((price * scale).round() as i64) * tick_size).max(tick_size)
     }
 
-    /// Units traded since midnight UTC; never falls within a day.
+    /// Returns the volume since midnight UTC, which never decreases within a day.
     pub(super) fn volume(&self, instrument: &Instrument, at_ms: u64) -> u64 {
         let step_interval_ms = self.step_interval_ms(instrument);
         let into_day = (at_ms % super::DAY_MS) / step_interval_ms * step_interval_ms;
         let share = into_day as f64 / super::DAY_MS as f64;
-        // Busier at both ends of the day: the slope stays above zero for every share.
+        // Busier at both ends of the day. The slope always stays positive.
         let bent = share + 0.08 * (share * std::f64::consts::TAU * 2.0).sin() / 2.0;
         (instrument.daily_volume * bent) as u64
     }
 
-    /// Milliseconds between two changes of the price.
+    /// Returns the time between two price changes.
     fn step_interval_ms(&self, instrument: &Instrument) -> u64 {
         500 + self.instrument_seed(instrument) % 500
     }
@@ -93,7 +95,7 @@ impl PriceSource {
     }
 }
 
-/// Smooth noise in -1..1 with a new free value every `period`.
+/// Returns smooth value noise in -1..1, with a new random knot every `period`.
 fn smooth_noise(name: u64, period: u64, at_ms: u64) -> f64 {
     let knot = at_ms / period;
     let value = |knot: u64| signed_unit_interval(mix(name ^ mix(period ^ mix(knot))));
@@ -102,18 +104,18 @@ fn smooth_noise(name: u64, period: u64, at_ms: u64) -> f64 {
     value(knot) * (1.0 - eased) + value(knot + 1) * eased
 }
 
-/// A seeded hash of a name; not for secrets.
+/// Returns a seeded, non-cryptographic hash of `name`.
 pub(super) fn hash(seed: u64, name: &str) -> u64 {
     name.bytes()
         .fold(mix(seed), |state, byte| mix(state ^ u64::from(byte)))
 }
 
-/// A number in which every bit of another moves every bit.
+/// Mixes the bits of `value`, so that every input bit affects every output bit.
 pub(super) fn mix(mut value: u64) -> u64 {
     tidings_cluster::hash::splitmix64(&mut value)
 }
 
-/// The hash as a number in 0..1.
+/// Maps a hash to 0..1.
 pub(super) fn unit_interval(hash: u64) -> f64 {
     (hash >> 11) as f64 / (1_u64 << 53) as f64
 }
@@ -144,7 +146,7 @@ const fn currency_pair(symbol: &'static str, base: f64, daily_volume: f64) -> In
     }
 }
 
-/// Everything that is quoted. Names are real so that they read well; prices are invented.
+/// All quoted instruments. The symbols are real, but the prices are invented.
 pub(super) const INSTRUMENTS: [Instrument; 24] = [
     instrument("AAPL", 228.0, 1.0, 52e6),
     instrument("MSFT", 430.0, 0.9, 21e6),

@@ -7,7 +7,7 @@ const USERS: [&str; 2] = ["alice", "bob"];
 /// 2026-11-23 12:00 UTC.
 const NOON_MS: u64 = 1_795_435_200_000;
 
-/// Ticks four times a second, after a first tick that only sets the books.
+/// Ticks four times a second for `seconds`. The first tick only initializes the books.
 fn run(market: &mut Market, from_ms: u64, seconds: u64) -> Vec<MarketEvent> {
     (0..=seconds * 4)
         .flat_map(|tick| market.tick(from_ms + tick * 250))

@@ -10,7 +10,7 @@ fn identity(seq: u64) -> SocketIdentity {
     }
 }
 
-/// Of a client over which the application decides, and that it does not know.
+/// Returns a connection that is being admitted and that the application does not know yet.
 fn admitting(connection: &str, seq: u64) -> TrackedConnection {
     TrackedConnection {
         identity: identity(seq),
@@ -162,7 +162,7 @@ fn disconnect_reports_whether_user_has_other_connections() {
         0
     );
 
-    // Nobody knows yet whether the next one comes in.
+    // The admission of the next connection is still undecided.
     connect(&tracker, "c", "c", 3);
     drop(
         tracker

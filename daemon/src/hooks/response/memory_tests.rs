@@ -1,4 +1,4 @@
-//! What an application answers costs little, whatever it is.
+//! Checks that parsing any hook response uses bounded memory.
 
 use proptest::prelude::{Just, proptest};
 use tidings_bounds::{assert_memory_bound, json, mutated};

@@ -3,7 +3,7 @@ use proptest::prelude::{any, proptest};
 use super::*;
 use crate::test_table::cases;
 
-/// The answer to the event `a`, in a body that has `result` of it.
+/// Parses a body whose only result has the id `a` and the fields in `result`.
 fn parse_one(result: &str) -> ParseResult<HookResponse> {
     let body = format!("{{\"results\":[{{\"id\":\"a\",{result}}}]}}");
     parse_responses(body.as_bytes())?.remove("a").unwrap()
@@ -64,7 +64,7 @@ fn accepts_all_forms_of_empty_response() {
 
 #[test]
 fn null_fields_count_as_absent() {
-    // Go, Java and .NET write every field of a type.
+    // Go, Java and .NET serialize every field of a type.
     let response =
         parse_one(r#""ack":null,"refuse":null,"snapshot":null,"do":null,"more":null"#).unwrap();
     assert!(response.ack.is_empty() && response.rejection.is_none());
@@ -84,7 +84,7 @@ fn null_fields_count_as_absent() {
     let rejection = parse_one(r#""refuse":{"code":null,"message":null}"#);
     let rejection = rejection.unwrap().rejection.unwrap();
     assert_eq!((&*rejection.code, &*rejection.message), ("forbidden", ""));
-    // An argument may be.
+    // An argument, however, may be `null`.
     assert_eq!(args(&parse_one(r#""ack":[null]"#).unwrap().ack), ["null"]);
     let emit = parse_one(r#""do":[{"emit":{"broadcast":true,"event":"e","data":null}}]"#).unwrap();
     assert!(matches!(&emit.actions[..], [HookAction::Emit(emit)] if args(&emit.args) == ["null"]));

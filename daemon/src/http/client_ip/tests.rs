@@ -24,7 +24,8 @@ fn resolve(peer: &str, lines: &[(&'static str, &str)]) -> String {
     resolve_with_header("auto", peer, lines)
 }
 
-/// The client's address, where one header is the proxy's own; the proxy's where it is disputed.
+/// Resolves the client's address with `header` as the configured header. Falls back to the peer on
+/// a conflict.
 fn resolve_with_header(header: &str, peer: &str, lines: &[(&'static str, &str)]) -> String {
     let peer = peer.parse().unwrap();
     let ip = trust(header).client_ip(peer, &headers(lines));
@@ -47,8 +48,8 @@ fn x_real_ip_is_used_without_other_headers() {
     assert_eq!(resolve(PROXY, &[("x-real-ip", "unknown")]), PROXY);
 }
 
-/// nginx writes X-Real-IP alone, or beside what it appends to X-Forwarded-For. Where another proxy stands
-/// before it, X-Real-IP names that.
+/// nginx sets `X-Real-IP` alone or together with `X-Forwarded-For`. If another proxy is in front of
+/// it, `X-Real-IP` names that proxy.
 #[test]
 fn x_real_ip_must_be_in_forwarding_chain() {
     let both = |real, forwarded| {
@@ -258,12 +259,12 @@ proptest! {
         let client = IpAddr::from(Ipv4Addr::from(client | 0x8000_0000));
         let appended = headers(&[("x-forwarded-for", &format!("{forged}, {client}"))]);
         prop_assert_eq!(client_ip(PROXY.parse().unwrap(), &appended), Ok(client));
-        // Even by a header that the proxy does not know and lets through.
+        // Spoofing also fails through a header that the proxy passes on unchanged.
         let own = client.to_string();
         let passed = headers(&[("x-forwarded-for", &own), ("forwarded", &forged)]);
         let ip = client_ip(PROXY.parse().unwrap(), &passed);
         prop_assert!(ip == Ok(client) || ip == Err(ConflictingHeaders) || ip.unwrap().to_string() == PROXY);
-        // Nor where the proxy knows X-Real-IP alone.
+        // It also fails if the proxy sets only `X-Real-IP`.
         let passed = headers(&[("x-real-ip", &own), ("x-forwarded-for", &forged)]);
         let ip = client_ip(PROXY.parse().unwrap(), &passed);
         prop_assert!(ip == Ok(client) || ip == Err(ConflictingHeaders));

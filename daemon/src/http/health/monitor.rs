@@ -47,7 +47,7 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
                 false => tracing::info!(alive, quorum, "a quorum of nodes is alive"),
             }
         }
-        // While the node joins, peers appear just before it is ready and is first asked.
+        // Sample faster during startup, since peers appear just before the first readiness check.
         match node.phase() {
             Phase::Starting => tokio::time::sleep(SAMPLE_INTERVAL / 10).await,
             _ => drop(ticks.tick().await),

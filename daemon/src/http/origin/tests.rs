@@ -17,7 +17,7 @@ fn policy(rules: &[&str]) -> OriginPolicy {
     OriginPolicy::new(rules.iter().map(|rule| rule.parse().unwrap()))
 }
 
-/// Whether `policy` lets `origin` talk to a host that is not its own.
+/// Returns whether `policy` allows `origin` as a cross-site origin.
 fn is_listed(policy: &OriginPolicy, origin: &str) -> bool {
     let request = headers(&[("host", "tidings.test"), ("origin", origin)]);
     match policy.check(&request, true) {

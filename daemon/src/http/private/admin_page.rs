@@ -1,5 +1,5 @@
-//! The files of the admin page, built into the program. They hold nothing that is secret: whatever
-//! the page shows it asks for, once its admin has logged in.
+//! Static files of the admin page, embedded in the binary. They contain no secrets: the page
+//! fetches all data after the admin has logged in.
 
 use bytes::Bytes;
 use http_body_util::{Either, Full};
@@ -15,7 +15,7 @@ use hyper::{
 use super::response::Response;
 use crate::http::assets::{CSS, EmbeddedFile, HTML, SCRIPT, SVG, files, find};
 
-/// What the page may load and do: its own files and its own node, nothing else.
+/// Content security policy that allows only the page's own files and requests to its own node.
 const PAGE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
@@ -39,7 +39,7 @@ const FILES: &[EmbeddedFile] = files! {
     "/admin/users.js" => SCRIPT, "users.js";
 };
 
-/// The answer to a request for one of the files.
+/// Returns the response for a request to one of the page's files, or `None` for any other request.
 pub(super) fn serve_asset(head: &Parts) -> Option<Response> {
     if head.method != Method::GET && head.method != Method::HEAD {
         return None;

@@ -1,8 +1,10 @@
-//! Who may ask: whoever has an API key, or an admin who has logged in at the page.
+//! Authorization of API requests, by API key or by the session of an admin who logged in on the
+//! admin page.
 //!
-//! A browser sends the cookie of a session by itself, whichever page has it ask. So a session counts
-//! only with its proof, in a header that no page of another origin can set, and from the page's own
-//! origin; this holds for questions, too, as other ports of the same machine are the same site.
+//! A browser sends the session cookie no matter which page triggers the request. To prevent CSRF, a
+//! session is accepted only from the admin page's own origin, and with a proof in a header that
+//! other origins cannot set. This applies to reads as well, since other ports on the same host
+//! count as the same site.
 
 use std::net::IpAddr;
 
@@ -15,30 +17,30 @@ use hyper::{
 use super::{Api, ApiError, response::Response, routes::Route};
 use crate::{app::admins::AdminSession, clock::now_ms, cookies};
 
-/// The header with the proof.
+/// Header that carries the session's CSRF proof.
 pub(super) const CSRF_PROOF_HEADER: &str = "x-admin-proof";
 
-/// Where a request comes from.
+/// The remote end of a connection to the private listener.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerInfo {
     /// The peer's address.
     pub(super) ip: IpAddr,
-    /// Whether it came by TLS.
+    /// Whether the connection uses TLS.
     pub(super) secure: bool,
 }
 
-/// Cookies of one name that are looked at.
+/// Maximum number of same-named cookies that are checked.
 const MAX_SESSION_COOKIES: usize = 8;
 
-/// Who makes a request.
+/// The caller of an authorized request.
 pub(super) enum Principal {
-    /// Whoever asks, or has an API key.
+    /// A caller with an API key, or any caller of a route that needs none.
     Backend,
-    /// An admin at the page.
+    /// An admin who is logged in on the admin page.
     Admin(AdminSession),
 }
 
-/// Lets a request in, or says why not.
+/// Authorizes a request for `route`, and returns its principal.
 pub(super) async fn authorize_request(
     api: &Api,
     route: &Route,
@@ -62,7 +64,7 @@ pub(super) async fn authorize_request(
     }
 }
 
-/// Whose session a request carries, if the page itself makes the request.
+/// Returns the admin session for `token`, after checking the request's origin and CSRF proof.
 pub(super) fn admin_session(
     api: &Api,
     head: &Parts,
@@ -84,8 +86,8 @@ pub(super) fn admin_session(
     }
 }
 
-/// Refuses what pages of other origins have a browser ask. What changes something has to name its
-/// origin, as browsers do.
+/// Rejects cross-origin browser requests. Methods other than GET and HEAD must include `Origin`,
+/// which browsers always send for them.
 pub(super) fn require_same_origin(head: &Parts) -> Result<(), ApiError> {
     let text = |name| head.headers.get(name).and_then(|it| it.to_str().ok());
     let site = head.headers.get("sec-fetch-site");
@@ -105,14 +107,16 @@ pub(super) fn require_same_origin(head: &Parts) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether an origin is that of the host that was asked. A proxy may speak TLS in front.
+/// Returns whether `origin` refers to `host`. Both schemes are accepted, since a proxy may
+/// terminate TLS.
 fn is_origin_of(origin: &str, host: &str) -> bool {
     let http = origin.strip_prefix("http://");
     let authority = http.or_else(|| origin.strip_prefix("https://"));
     authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host))
 }
 
-/// The name of the cookie. Over TLS a browser keeps it to this very host, and to TLS.
+/// Returns the name of the admin session cookie. The `__Host-` prefix restricts it to this host and
+/// to TLS.
 pub(super) fn cookie_name(secure: bool) -> &'static str {
     if secure {
         "__Host-tidings-admin"
@@ -121,8 +125,8 @@ pub(super) fn cookie_name(secure: bool) -> &'static str {
     }
 }
 
-/// The token of a session's cookie: of several the first that opens one, as a page at another port
-/// of this host may have set one of that name, too.
+/// Returns the token from the admin session cookie. If there are several, prefers the first valid
+/// one, since a page on another port of this host may have set a cookie with the same name.
 pub(super) fn session_token(api: &Api, headers: &HeaderMap, peer: PeerInfo) -> Option<String> {
     let admins = api.accounts.admins();
     let is_valid = |token: &&String| admins.session(token, now_ms()).is_some();
@@ -130,7 +134,7 @@ pub(super) fn session_token(api: &Api, headers: &HeaderMap, peer: PeerInfo) -> O
     tokens.iter().find(is_valid).or(tokens.first()).cloned()
 }
 
-/// What may be one; a few at most.
+/// Returns the values of up to `MAX_SESSION_COOKIES` admin session cookies.
 fn cookie_tokens(headers: &HeaderMap, secure: bool) -> Vec<String> {
     let header = cookies::header(headers).unwrap_or_default();
     let values = cookies::values(&header, cookie_name(secure));
@@ -140,7 +144,7 @@ fn cookie_tokens(headers: &HeaderMap, secure: bool) -> Vec<String> {
         .collect()
 }
 
-/// Writes into the log what an admin did to whom, and what came of it.
+/// Writes an admin's action, its target and its result to the audit log. Reads are not logged.
 pub(super) fn log_admin_action(
     principal: &Principal,
     peer: PeerInfo,
@@ -158,7 +162,7 @@ pub(super) fn log_admin_action(
         Ok(response) => response.status(),
         Err(error) => error.status(),
     };
-    // Names of users come from outside: shown so that they cannot look like another line.
+    // Usernames are untrusted. `Debug` formatting escapes them, so they cannot forge a log line.
     tracing::info!(
         target: "tidings::audit",
         admin = ?session.name,

@@ -1,4 +1,4 @@
-//! `GET /api/v1/backup`: the store as one file, while the node runs.
+//! `GET /api/v1/backup`: streams a backup of the store while the node is running.
 
 use std::{path::Path, time::Duration};
 
@@ -13,13 +13,14 @@ use super::{
 };
 use crate::{backup, clock::now_ms};
 
-/// Pieces of some hundred kilobytes that wait for the caller.
+/// Maximum number of chunks, each a few hundred kilobytes, buffered for the caller.
 const MAX_BUFFERED_CHUNKS: usize = 2;
 
-/// How long the caller may take for one of them: what is written meanwhile is remembered for it.
+/// Time that the caller has to read one chunk. Limited because the store must retain concurrent
+/// writes until the backup ends.
 const CHUNK_SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Begins a backup, and answers with it as it is being taken.
+/// Starts a backup and streams it as the response.
 pub(in crate::http) async fn respond(api: &Api) -> Result<Response, ApiError> {
     let extra_files = extra_files(&api.data_dir).await?;
     let about = BackupInfo {
@@ -48,7 +49,8 @@ async fn extra_files(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, ApiError> {
     }
 }
 
-/// What breaks off has no end, by which whoever gets it knows.
+/// Sends the backup's chunks to `out`. An aborted backup lacks its end marker, so the receiver can
+/// detect it.
 async fn stream_chunks(mut backup: Backup, first: Option<Vec<u8>>, out: mpsc::Sender<Bytes>) {
     let mut chunk = first;
     while let Some(bytes) = chunk {

@@ -1,4 +1,4 @@
-//! Bodies of requests, bounded in bytes and time.
+//! Reading of request bodies, with limits on size and time.
 
 use std::time::Duration;
 
@@ -14,16 +14,17 @@ use hyper::{
 use super::error::ApiError;
 use crate::http::body_budget::{BodyBudget, BodyPermit};
 
-/// How long a body may take to arrive.
+/// Time allowed for a body to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes of a refused body that are read nevertheless.
+/// Maximum number of bytes drained from a rejected request's body.
 const MAX_DISCARD_BYTES: usize = 4 << 20;
 
-/// How long a refused body is read.
+/// Maximum time spent draining a rejected request's body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A body of at most `limit` bytes, and the room that it takes until it is done with.
+/// Reads a body of at most `limit` bytes. Hold the returned permit until the body has been
+/// processed.
 pub(super) async fn read(
     budget: &BodyBudget,
     headers: &HeaderMap,
@@ -61,7 +62,7 @@ pub(super) async fn read(
     }
 }
 
-/// A body that is read while the response is written.
+/// Prepares a body for being read while the response is written.
 pub(super) async fn open_stream(
     headers: &HeaderMap,
     mut body: Incoming,
@@ -88,8 +89,9 @@ async fn reject_content_encoding(headers: &HeaderMap, body: &mut Incoming) -> Re
     Err(ApiError::invalid_params(message))
 }
 
-/// Reads on, within bounds, what nobody wants: a caller whose connection closes while it is still
-/// writing may never see the answer. One that asked first (`Expect: 100-continue`) is not writing.
+/// Drains an unwanted body, within limits. A caller whose connection closes while it is still
+/// writing may never see the response. A caller that sent `Expect: 100-continue` is not writing, so
+/// it is skipped.
 pub(super) async fn discard(headers: &HeaderMap, body: &mut Incoming) {
     if headers.contains_key(EXPECT) {
         return;
@@ -104,6 +106,6 @@ pub(super) async fn discard(headers: &HeaderMap, body: &mut Incoming) {
             }
         }
     };
-    // What is left unread then, hyper ends with the connection.
+    // If any of the body remains unread, hyper closes the connection.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, reading).await;
 }

@@ -1,4 +1,4 @@
-//! The certificate that clients are shown, for people and for Prometheus.
+//! Status and Prometheus metrics of the TLS certificate.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::{
     acme::Acme, app::accounts::rfc3339, node::Node, prometheus::MetricsPage, tls::Validity,
 };
 
-/// The certificate, and how the next one comes; null if the node speaks no TLS.
+/// Returns the status of the certificate and its renewal, or `null` if TLS is disabled.
 pub(super) fn to_json(node: &Node) -> Value {
     let Some(tls) = &node.certificate.current else {
         return Value::Null;
@@ -36,13 +36,13 @@ fn acme_json(acme: &Acme) -> Value {
     })
 }
 
-/// Unix seconds; 0 is none.
+/// Formats Unix seconds as RFC 3339. Returns `None` for 0.
 fn format_time(seconds: i64) -> Option<String> {
     let seconds = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0)?;
     Some(rfc3339(seconds.saturating_mul(1000)))
 }
 
-/// The figures of a node that speaks TLS.
+/// Adds the certificate and ACME metrics to `page`, if TLS is enabled.
 pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
     let Some(tls) = &node.certificate.current else {
         return;
@@ -53,9 +53,9 @@ pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
             not_before,
             not_after,
         }) => Some((not_before, not_after)),
-        // None is shown yet.
+        // The CA has not issued a certificate yet.
         None if node.acme.is_some() => Some((0, 0)),
-        // What cannot be read of one that is shown is left out.
+        // The certificate could not be parsed, so omit its validity.
         None => None,
     };
     if let Some((from, until)) = times {

@@ -1,4 +1,4 @@
-//! The cluster as this node sees it.
+//! Status and Prometheus metrics of the cluster, as seen by this node.
 
 use serde_json::{Value, json};
 use tidings_cluster::{PeerStatus, Status, Totals};
@@ -11,12 +11,12 @@ use super::{
 };
 use crate::{node::Node, prometheus::MetricsPage, relay::ReplicationMetrics};
 
-/// Every node, its links, and whether it is in step.
+/// Responds with the status of every node and its links.
 pub(super) async fn get(api: &Api) -> ApiResult {
     Ok(JsonResponse::ok(&to_json(&api.node).await))
 }
 
-/// The cluster in JSON; a node that is alone says so.
+/// Returns the cluster status as JSON. A standalone node reports `"clustered": false`.
 pub(crate) async fn to_json(node: &Node) -> Value {
     let own = json!({
         "name": node.name(),
@@ -61,10 +61,10 @@ pub(crate) async fn to_json(node: &Node) -> Value {
     })
 }
 
-/// The state of a node that was stopped; of one that died it is the last that it was in.
+/// State reported for a peer that shut down cleanly. A peer that died keeps its last known state.
 const STATE_LEFT: &str = "left";
 
-/// A figure of the cluster since the start.
+/// Cluster counters since startup.
 const TOTAL_METRICS: [MetricDef<Totals>; 6] = metric_defs! {
     "cluster_forwarded_total" = |it| it.forwarded as f64, "Emits given to links to peers.";
     "cluster_dropped_total" = |it| it.dropped as f64,
@@ -104,7 +104,7 @@ const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
         "Round-trip time of the link to the peer.";
 };
 
-/// The figures of a node that is not alone.
+/// Adds the cluster metrics to `page`.
 pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage) {
     metrics::write_metrics(&status.totals, &TOTAL_METRICS, page);
     metrics::write_metrics(

@@ -1,4 +1,4 @@
-//! Work that is done to its end, whether or not its caller waits for it.
+//! Futures that run to completion even if their caller stops waiting.
 
 use std::{
     pin::Pin,
@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use crate::handler::BoxFuture;
 
-/// Done by whoever waits for it. If the caller leaves, a task of its own does what is left.
+/// Polls a future in place. If dropped before completion, spawns the rest as a background task.
 pub(super) struct DetachOnDrop<T: Send + 'static>(Option<BoxFuture<T>>);
 
 impl<T: Send + 'static> DetachOnDrop<T> {

@@ -1,4 +1,4 @@
-//! Emits: one, or a batch of them.
+//! Handlers for single and batch emits.
 
 use std::sync::Arc;
 
@@ -24,29 +24,29 @@ use crate::{
     relay::PendingClusterAcks,
 };
 
-/// Emits in one batch.
+/// Maximum number of emits in one batch.
 const MAX_BATCH_EMITS: usize = 1000;
 
-/// What an emit comes to.
+/// Result of an API handler.
 pub(super) type ApiResult = Result<JsonResponse, ApiError>;
 
-/// An emit that was taken in and waits for its answer.
+/// An accepted emit that is waiting for its commit or its acknowledgements.
 enum InFlightEmit {
     Plain(PendingEmit),
     WithAck(PendingClusterAcks),
 }
 
-/// How far an emit has come.
+/// State of an emit after it has been started.
 enum EmitStage {
-    /// To its end.
+    /// The result is already known.
     Done(ApiResult),
-    /// It waits for its answer.
+    /// The emit is in flight, and holds its idempotency key, if any.
     InFlight(InFlightEmit, Option<ClaimGuard>),
-    /// It waits for that of another with its idempotency key.
+    /// The emit is waiting for an in-flight one with the same idempotency key.
     Duplicate(Box<EmitCommand>, ResponseWaiter),
 }
 
-/// The answer to an emit that asked for no acknowledgements.
+/// Response body of an emit without acknowledgements.
 #[derive(Serialize)]
 struct AcceptedBody {
     id: String,
@@ -58,17 +58,17 @@ struct AcceptedBody {
     kept: Option<bool>,
 }
 
-/// The answer to an emit that asked for acknowledgements.
+/// Response body of an emit with acknowledgements.
 #[derive(Serialize)]
 struct AcksBody<'a> {
     responses: Vec<Box<RawValue>>,
     missing: Vec<Arc<str>>,
-    /// Nodes that did not tell their clients' answers.
+    /// Nodes that did not report their clients' acknowledgements.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     unreachable: &'a [Arc<str>],
 }
 
-/// The idempotency key of an item in a batch or a stream, from that of the request.
+/// Derives the idempotency key of an item in a batch or stream from the request's key.
 pub(super) fn item_idempotency_key(key: Option<&str>, index: usize) -> Option<String> {
     key.map(|key| format!("{key}#{index}"))
 }
@@ -79,7 +79,7 @@ pub(super) async fn emit_one(api: &Arc<Api>, key: Option<String>, body: &[u8]) -
     final_result(api.clone(), stage).await
 }
 
-/// A list of emits, in its order. One that fails does not stop the others.
+/// Handles a list of emits in order. A failed emit does not stop the others.
 pub(super) async fn emit_batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -> ApiResult {
     let text = fields::body_as_str(body)?;
     let items: Vec<&RawValue> = match serde_json::from_str(text) {
@@ -117,7 +117,7 @@ pub(super) async fn emit_batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -
     Ok(JsonResponse::new(hyper::StatusCode::ACCEPTED, body))
 }
 
-/// An outcome as one JSON value among others.
+/// Serializes a result as one item of a batch or stream response.
 pub(super) fn result_json(outcome: ApiResult) -> Bytes {
     match outcome {
         Ok(response) => response.body,
@@ -125,8 +125,8 @@ pub(super) fn result_json(outcome: ApiResult) -> Bytes {
     }
 }
 
-/// Takes an emit in: those begun later in its order come after it. The future gives the answer; if
-/// it is dropped, the emit still takes place.
+/// Starts an emit, ordered before later ones with the same `order`. The returned future yields the
+/// result; dropping it does not cancel the emit.
 pub(super) async fn begin(
     api: &Arc<Api>,
     order: &mut EmitOrder,
@@ -153,7 +153,7 @@ async fn parse_and_start(
     }
 }
 
-/// Emits what was read already.
+/// Executes an emit that has already been parsed.
 pub(super) async fn execute(api: &Arc<Api>, command: EmitCommand) -> ApiResult {
     let stage = start(api, &mut EmitOrder::default(), command).await;
     final_result(api.clone(), stage).await
@@ -176,7 +176,7 @@ async fn final_result(api: Arc<Api>, stage: EmitStage) -> ApiResult {
     let outcome = match stage {
         EmitStage::Done(outcome) => outcome,
         EmitStage::InFlight(in_flight, guard) => finish(in_flight, guard).await,
-        // Seldom, and as large as a whole emit.
+        // Boxed because this future is large and rarely needed.
         EmitStage::Duplicate(command, first) => {
             Box::pin(resolve_duplicate(&api, *command, first)).await
         }
@@ -185,13 +185,14 @@ async fn final_result(api: Arc<Api>, stage: EmitStage) -> ApiResult {
     outcome
 }
 
-/// A repeat that came while the first was under way; if that fails, this one takes its place.
+/// Waits for the in-flight emit with the same idempotency key. If that one fails, sends this one
+/// instead.
 async fn resolve_duplicate(
     api: &Api,
     command: EmitCommand,
     mut first: ResponseWaiter,
 ) -> ApiResult {
-    // What its emitter has said since does not wait for it.
+    // Use a new order, since the caller's later emits have not waited for this one.
     let mut order = EmitOrder::default();
     loop {
         if let Some(response) = first.wait().await {
@@ -272,7 +273,8 @@ fn acks_response(responses: AckResponses, unreachable: &[Arc<str>]) -> JsonRespo
     })
 }
 
-/// The argument of an acknowledgement: the first, as `emitWithAck` gives it, or null.
+/// Returns the first argument of an acknowledgement, like `emitWithAck`, or `null` if there is
+/// none.
 fn first_ack_arg(args: &str, attachments: &[Bytes]) -> Box<RawValue> {
     let args: Vec<&RawValue> = serde_json::from_str(args).unwrap_or_default();
     let first = args.first().copied().unwrap_or(RawValue::NULL);

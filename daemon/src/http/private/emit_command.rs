@@ -1,4 +1,4 @@
-//! What a backend asks to be emitted: one JSON object, taken apart. Pure.
+//! Parsing and validation of the JSON body of an emit. Pure.
 
 use std::time::Duration;
 
@@ -13,21 +13,21 @@ use crate::{
     event::{EmitRequest, Event},
 };
 
-/// Rooms, users or exceptions that one emit may name.
+/// Maximum number of rooms, users or exclusions in one emit.
 pub(super) const MAX_TARGETS: usize = 1000;
 
-/// Longest time to wait for acknowledgements, in milliseconds.
+/// Maximum time to wait for acknowledgements.
 const MAX_ACK_TIMEOUT_MS: u64 = 60_000;
 
-/// Longest idempotency key.
+/// Maximum length of an idempotency key.
 const MAX_IDEMPOTENCY_KEY_LEN: usize = 128;
 
-/// The header with the idempotency key of emits that have no `id`.
+/// Header with the idempotency key for emits whose body has no `id`.
 pub(super) const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
 const TARGET_FIELDS: [&str; 5] = ["room", "rooms", "user", "users", "broadcast"];
 
-/// What a call by its path has.
+/// Fields allowed in an emit that names a route by `path`.
 const PATH_FORM_FIELDS: [&str; 3] = ["path", "data", "id"];
 
 const EMIT_FIELDS: [&str; 14] = [
@@ -47,18 +47,18 @@ const EMIT_FIELDS: [&str; 14] = [
     "path",
 ];
 
-/// An emit as the HTTP API takes it.
+/// An emit request parsed from the HTTP API.
 #[derive(Clone, Debug)]
 pub(super) struct EmitCommand {
-    /// What goes where.
+    /// The event and its recipients.
     pub(super) request: EmitRequest,
-    /// How long to wait for acknowledgements, if they are asked for.
+    /// Time to wait for acknowledgements, if they were requested.
     pub(super) ack_timeout: Option<Duration>,
 }
 
 impl EmitCommand {
-    /// Reads the body of an emit. One that names a `path` of the trading profile stands for a call of that,
-    /// with `data` as its body.
+    /// Parses the body of an emit. If it has a `path`, it stands for a request to that trading
+    /// route, and `parse_path_form` is called with the path and `data`.
     pub(super) fn parse(
         body: &[u8],
         parse_path_form: impl FnOnce(&str, &[u8]) -> Result<Self, ApiError>,
@@ -109,7 +109,7 @@ impl EmitCommand {
     }
 }
 
-/// The room that all sockets of a user are in.
+/// Validates a user id, and returns the room that contains all of the user's sockets.
 pub(super) fn user_room(field: &str, user: &str) -> Result<String, ApiError> {
     if is_valid_user_id(user) {
         return Ok(format!("user:{user}"));
@@ -125,7 +125,8 @@ fn parse_rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
         .into_iter()
         .filter(|name| fields.has(name))
         .collect();
-    // What a program's type has for nothing, where another target is named.
+    // Typed clients send `"broadcast": false` as a default value, so ignore it if another target is
+    // given.
     let is_false = fields.raw("broadcast").map(RawValue::get) == Some("false");
     if is_false && given.len() > 1 {
         given.retain(|name| *name != "broadcast");
@@ -159,7 +160,7 @@ fn parse_rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     }
 }
 
-/// One name or a list of names; a list may be empty.
+/// Parses `except`, which is a single name or a possibly empty list.
 fn parse_except(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     let allowed = "a string or a list of strings";
     if let Some(name) = fields.raw("except").and_then(tidings_base::id::from_json) {
@@ -194,7 +195,7 @@ fn id(fields: &Fields<'_>) -> Result<Option<String>, ApiError> {
         .transpose()
 }
 
-/// An idempotency key, if it may be one.
+/// Validates an idempotency key. `name` is the field or header to mention in the error.
 pub(super) fn validate_idempotency_key(name: &str, id: String) -> Result<String, ApiError> {
     let printable = id
         .bytes()
@@ -231,7 +232,7 @@ mod tests {
         EmitCommand::parse(body.as_bytes(), by_path).unwrap()
     }
 
-    /// As if each path were the name of an event for all.
+    /// Test stub that treats each path as the name of a broadcast event.
     fn by_path(path: &str, data: &[u8]) -> Result<EmitCommand, ApiError> {
         let data = str::from_utf8(data).unwrap();
         let body = format!("{{\"broadcast\":true,\"event\":{path:?},\"data\":{data}}}");

@@ -1,4 +1,4 @@
-//! Why the API does not do what was asked: status, code and a sentence, always in the same form.
+//! Errors of the private API, each with an HTTP status, a code and a message.
 
 use hyper::{
     StatusCode,
@@ -17,21 +17,21 @@ use crate::{
     json_object::describe_type,
 };
 
-/// When to come again if nothing better is known, in seconds.
+/// `Retry-After` value when no better estimate is available.
 const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
 
-/// A request that was not carried out.
+/// An error response of the private API.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct ApiError {
     status: StatusCode,
-    /// For programs.
+    /// Machine-readable error code.
     code: &'static str,
-    /// For people.
+    /// Human-readable description.
     message: String,
-    /// The same request may succeed after so many seconds.
+    /// Seconds after which a retry may succeed.
     retry_after: Option<u64>,
-    /// The methods that the path knows, if the request's is none of them.
+    /// Value of the `Allow` header of a 405 response.
     allow: Option<String>,
 }
 
@@ -46,23 +46,23 @@ impl ApiError {
         }
     }
 
-    /// The same request may succeed after so many seconds.
+    /// Sets the `Retry-After` header.
     fn with_retry_after(mut self, seconds: u64) -> Self {
         self.retry_after = Some(seconds);
         self
     }
 
-    /// The body is no JSON.
+    /// 400: the body is not valid JSON.
     pub(super) fn invalid_json(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid_json", message)
     }
 
-    /// Something in the request is not as it must be.
+    /// 400: a field or parameter is invalid.
     pub(super) fn invalid_params(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid_params", message)
     }
 
-    /// A field holds the wrong kind of value.
+    /// 400: a field has the wrong JSON type.
     pub(super) fn wrong_type(name: &str, found: &RawValue, allowed: &str) -> Self {
         Self::invalid_params(format!(
             "`{name}` is {}; it must be {allowed}",
@@ -70,17 +70,17 @@ impl ApiError {
         ))
     }
 
-    /// What the path names is not there.
+    /// 404: the resource does not exist.
     pub(super) fn not_found(message: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, "not_found", message)
     }
 
-    /// What is asked for was there, and is not any more.
+    /// 410: the resource no longer exists.
     pub(super) fn gone(message: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "gone", message)
     }
 
-    /// The path knows other methods.
+    /// 405: the path supports only the methods in `allow`.
     pub(super) fn method_not_allowed(allow: String) -> Self {
         let message = format!("this path allows {allow} only");
         let status = StatusCode::METHOD_NOT_ALLOWED;
@@ -90,13 +90,13 @@ impl ApiError {
         }
     }
 
-    /// The body, or a line of it, has more bytes than `limits.api_body`.
+    /// 413: the body, or a line of it, exceeds `limits.api_body`.
     pub(super) fn too_large(what: &str, limit: usize) -> Self {
         let message = format!("{what} has more than {limit} bytes (limits.api_body)");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", message)
     }
 
-    /// The request's head has more bytes than `limits.header`.
+    /// 431: the request head exceeds `limits.header`.
     pub(super) fn header_too_large(limit: usize) -> Self {
         let message = format!("the request's head has more than {limit} bytes (limits.header)");
         Self::new(
@@ -106,48 +106,48 @@ impl ApiError {
         )
     }
 
-    /// The body did not arrive in time, or broke off.
+    /// 408: the body timed out or was aborted.
     pub(super) fn incomplete_body(message: &str) -> Self {
         Self::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)
     }
 
-    /// The session of an admin may not be used so.
+    /// 403: an admin session is not allowed to make this request.
     pub(super) fn forbidden(message: &str) -> Self {
         Self::new(StatusCode::FORBIDDEN, "forbidden", message)
     }
 
-    /// There is no session of an admin, or not any more.
+    /// 401: the admin session is missing or has expired.
     pub(super) fn not_logged_in() -> Self {
         let message = "log in at /admin/ first";
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
 
-    /// The body must be JSON and say so.
+    /// 415: the `Content-Type` is not JSON.
     pub(super) fn unsupported_media_type() -> Self {
         let message = "the Content-Type must be application/json";
         let status = StatusCode::UNSUPPORTED_MEDIA_TYPE;
         Self::new(status, "unsupported_media_type", message)
     }
 
-    /// The node is leaving.
+    /// 503: the node is draining.
     pub(super) fn draining() -> Self {
         let message = "this node is shutting down, send it to another one or try again";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message)
             .with_retry_after(DEFAULT_RETRY_AFTER_SECS)
     }
 
-    /// Something else is in the way.
+    /// 409: the request conflicts with the current state.
     pub(super) fn conflict(message: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, "conflict", message)
     }
 
-    /// It cannot be done now.
+    /// 503: the request cannot be served right now.
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         let status = StatusCode::SERVICE_UNAVAILABLE;
         Self::new(status, "unavailable", message).with_retry_after(DEFAULT_RETRY_AFTER_SECS)
     }
 
-    /// The node is at fault; the log says more.
+    /// 500: an internal error, with details in the log.
     pub(super) fn internal() -> Self {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -156,29 +156,29 @@ impl ApiError {
         )
     }
 
-    /// What the answer's status is.
+    /// Returns the HTTP status.
     pub(super) fn status(&self) -> StatusCode {
         self.status
     }
 
-    /// `{"error":{"code","message"}}`.
+    /// Returns the error as `{"error":{"code","message"}}`.
     pub(super) fn to_json(&self) -> Value {
         json!({ "error": { "code": self.code, "message": self.message } })
     }
 
-    /// The answer, without what only HTTP has to say.
+    /// Returns the status and JSON body, without the error-specific headers.
     pub(in crate::http) fn to_json_response(&self) -> JsonResponse {
         JsonResponse::new(self.status, self.to_json().to_string())
     }
 
-    /// The answer to the request.
+    /// Returns the complete HTTP response.
     pub(super) fn http_response(&self) -> Response {
         let mut http_response = self.to_json_response().http_response();
         http_response.headers_mut().extend(self.headers());
         http_response
     }
 
-    /// What only HTTP has to say.
+    /// Returns the error-specific headers: `WWW-Authenticate`, `Retry-After` and `Allow`.
     pub(super) fn headers(&self) -> Vec<(HeaderName, HeaderValue)> {
         let mut headers = Vec::new();
         if self.status == StatusCode::UNAUTHORIZED {

@@ -1,13 +1,13 @@
-//! Plain emits, answered before hyper is asked for.
+//! Fast path for small emits, which bypasses hyper.
 //!
-//! Most connections of backends carry nothing but short emits, one after the other, and for those HTTP in
-//! general is a good part of the work. With its first other request a connection goes to hyper for good,
-//! together with the bytes that were read.
+//! Most backend connections carry nothing but a sequence of small emits, for which general HTTP
+//! handling is a large part of the cost. At the first request of any other kind, the connection is
+//! handed to hyper permanently, together with the bytes already read.
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! |---|---|
-//! | `request` | PURE: whether bytes begin with a plain emit |
-//! | `answers` | what goes back |
+//! | `request` | PURE: recognizes and parses a simple emit |
+//! | `encoder` | encodes responses |
 
 mod encoder;
 mod request;
@@ -29,31 +29,33 @@ use crate::{clock::now_ms, http::first_request::PrefixedStream};
 use encoder::ResponseEncoder;
 use request::{MAX_REQUEST_BYTES, ParseResult, SimpleEmit};
 
-/// Reads in which a request may come: many clients write head and body apart. It is looked at anew after each.
+/// Maximum number of reads for one request, since many clients write the head and body separately.
+/// The request is reparsed after each.
 const MAX_READS_PER_REQUEST: usize = 4;
 
-/// How long they may take. What is slower has hyper's patience.
+/// Time allowed for the rest of a partly read request. Slower requests fall back to hyper and its
+/// timeouts.
 const PARTIAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What a connection is held to.
+/// Size limits and timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ConnLimits {
-    /// Bytes in a head.
+    /// Maximum size of a request head.
     pub(super) max_header_bytes: usize,
-    /// Bytes in a body.
+    /// Maximum size of a request body.
     pub(super) max_body_bytes: usize,
-    /// How long it may be idle.
+    /// Maximum time between requests.
     pub(super) idle_timeout: Duration,
-    /// How long an answer may take once the node is leaving.
+    /// Time that an in-flight response gets to complete after shutdown begins.
     pub(super) shutdown_grace: Duration,
 }
 
-/// Who carries emits out.
+/// Executes the emits that the fast path has parsed.
 pub(super) trait EmitHandler {
-    /// Emits, if the key allows it.
+    /// Authorizes and executes an emit.
     fn handle(&self, emit: SimpleEmit<'_>) -> impl Future<Output = ApiResult> + Send;
 
-    /// One was answered so.
+    /// Records the status of a response in the metrics.
     fn record_response(&self, status: StatusCode);
 }
 
@@ -72,8 +74,8 @@ impl EmitHandler for Arc<Api> {
     }
 }
 
-/// Answers plain emits. Gives the connection and its `place` back if another request comes; else both are dropped
-/// as soon as the connection is over.
+/// Serves simple emits on `stream`. Returns the stream and `permit` when a request needs hyper, or
+/// `None` once the connection has ended.
 pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
     handler: &impl EmitHandler,
     mut stream: S,
@@ -82,17 +84,17 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
     shutdown: &CancellationToken,
 ) -> Option<(PrefixedStream<S>, P)> {
     let mut buffer = Vec::with_capacity(MAX_REQUEST_BYTES);
-    // What comes while `read` is in use.
+    // Holds input that arrives while `buffer` is borrowed.
     let mut pipelined = Vec::new();
     let mut encoder = ResponseEncoder::default();
     let mut shutting_down = pin!(shutdown.cancelled());
-    // One for all requests, and moved only when it ends.
+    // One timer serves all requests, and is reset only when it fires.
     let mut idle = pin!(sleep(limits.idle_timeout));
     let mut last_response_at = Instant::now();
     let mut read_budget = None;
     loop {
         while buffer.is_empty() {
-            // All are cancel-safe.
+            // All branches are cancel-safe.
             let is_open = tokio::select! {
                 biased;
                 len = stream.read_buf(&mut buffer) => matches!(len, Ok(1..)),
@@ -123,10 +125,10 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
             let mut work = pin!(AssertUnwindSafe(handler.handle(emit)).catch_unwind());
             tokio::select! {
                 biased;
-                // One that panics is a request that failed, not a connection.
+                // A panic fails only this request, not the connection.
                 outcome = &mut work => outcome.unwrap_or_else(|_| Err(ApiError::internal())),
                 () = wait_for_hangup(&mut stream, &mut pipelined), if len == buffer.len() => {
-                    // The emit takes place all the same.
+                    // Complete the emit even though the caller is gone.
                     drop((stream, permit));
                     within_grace(work, limits.shutdown_grace, shutdown).await;
                     return None;
@@ -152,8 +154,8 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P>(
     Some((PrefixedStream { bytes, stream }, permit))
 }
 
-/// Reads more of a request that is not all there; false if that is left to hyper. `rest` has until when it may
-/// come, and in how many reads.
+/// Reads more of an incomplete request. Returns `false` if it should fall back to hyper.
+/// `read_budget` holds the request's deadline and remaining reads.
 async fn read_more(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,
@@ -173,20 +175,21 @@ async fn read_more(
         )
 }
 
-/// Ready when the caller has left without saying more. What it says instead is kept. Cancel-safe.
+/// Completes if the caller closes the connection. If more data arrives instead, stores it in
+/// `pipelined` and never completes. Cancel-safe.
 async fn wait_for_hangup(stream: &mut (impl AsyncRead + Unpin), pipelined: &mut Vec<u8>) {
     if matches!(stream.read_buf(pipelined).await, Ok(1..)) {
         std::future::pending().await
     }
 }
 
-/// Ready when the node has waited long enough to leave.
+/// Completes when the grace period after `shutdown` has elapsed.
 async fn grace_expired(grace: Duration, shutdown: &CancellationToken) {
     shutdown.cancelled().await;
     sleep(grace).await;
 }
 
-/// What some work comes to, unless it is cut off.
+/// Runs `work`, or returns `None` if the shutdown grace period expires first.
 async fn within_grace<T>(
     work: impl Future<Output = T>,
     grace: Duration,
@@ -199,7 +202,7 @@ async fn within_grace<T>(
     }
 }
 
-/// Ends a connection in order: over TLS, clients take an end without a word for a fault.
+/// Shuts the stream down cleanly, since TLS clients treat a missing `close_notify` as an error.
 async fn close<T>(mut stream: impl AsyncWrite + Unpin) -> Option<T> {
     let _ = timeout(PARTIAL_REQUEST_TIMEOUT, stream.shutdown()).await;
     None

@@ -1,5 +1,5 @@
-//! A JSON object taken apart by name, so that each complaint names its field. Values stay raw text
-//! until somebody asks for them. Pure.
+//! Field-by-field parsing of a JSON request body, so that each error names its field. Values stay
+//! unparsed until they are read. Pure.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ use tidings_base::id;
 use super::error::ApiError;
 use crate::json_object::{RawObject, describe_type};
 
-/// The fields in which an integer counts as its digits.
+/// Fields that accept an integer in place of a string.
 const ID_FIELDS: [&str; 8] = [
     "except",
     "id",
@@ -22,13 +22,14 @@ const ID_FIELDS: [&str; 8] = [
     "users",
 ];
 
-/// The fields of an object.
+/// The fields of a JSON object, with unparsed values.
 #[derive(Debug)]
 pub(super) struct Fields<'a>(Vec<(Cow<'a, str>, &'a RawValue)>);
 
 impl<'a> Fields<'a> {
-    /// Reads an object whose fields are all among `allowed`; none comes twice. Others that are `null`
-    /// count as absent, too: a program's type may have more fields than a call takes.
+    /// Parses an object, rejecting duplicate fields and fields that are not in `allowed`. Unknown
+    /// fields that are `null` are ignored, since a client's type may have more fields than a route
+    /// takes.
     pub(super) fn parse(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiError> {
         let fields = Self::parse_any(body)?;
         let is_unknown = |name: &str| !allowed.contains(&name) && fields.has(name);
@@ -42,7 +43,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// As [`Fields::parse`]; without a body there are no fields.
+    /// Like [`Fields::parse`], but treats an empty body as an empty object.
     pub(super) fn parse_optional(body: &'a [u8], allowed: &[&str]) -> Result<Self, ApiError> {
         if body.is_empty() {
             Ok(Self(Vec::new()))
@@ -51,7 +52,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Reads any object.
+    /// Parses an object with arbitrary fields.
     pub(super) fn parse_any(body: &'a [u8]) -> Result<Self, ApiError> {
         let text = body_as_str(body)?;
         if !text.trim_ascii_start().starts_with('{') {
@@ -71,12 +72,12 @@ impl<'a> Fields<'a> {
             })
     }
 
-    /// All fields, in order.
+    /// Iterates over all fields in source order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &'a RawValue)> {
         self.0.iter().map(|(name, value)| (&**name, *value))
     }
 
-    /// A field's raw value, `null` too.
+    /// Returns a field's raw value, even if it is `null`.
     pub(super) fn raw(&self, name: &str) -> Option<&'a RawValue> {
         self.0
             .iter()
@@ -84,17 +85,17 @@ impl<'a> Fields<'a> {
             .map(|(_, value)| *value)
     }
 
-    /// A field's value; `null` counts as absent.
+    /// Returns a field's raw value, treating `null` as absent.
     fn value(&self, name: &str) -> Option<&'a RawValue> {
         self.raw(name).filter(|value| value.get() != "null")
     }
 
-    /// Whether a field has a value.
+    /// Returns whether a field is present and not `null`.
     pub(super) fn has(&self, name: &str) -> bool {
         self.value(name).is_some()
     }
 
-    /// A field of any type that can be read.
+    /// Deserializes a field. `allowed` describes the expected type for the error message.
     pub(super) fn read<T: Deserialize<'a>>(
         &self,
         name: &str,
@@ -108,9 +109,9 @@ impl<'a> Fields<'a> {
             .map_err(|_| ApiError::wrong_type(name, value, allowed))
     }
 
-    /// A text.
+    /// Reads an optional string field.
     pub(super) fn string(&self, name: &str) -> Result<Option<String>, ApiError> {
-        // It is JSON: without an escape, what stands between its quotes is all there is to it.
+        // Fast path: a JSON string without escapes is just the text between its quotes.
         let json = self.raw(name).map_or("", RawValue::get);
         let inner = json.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
         match inner.filter(|inner| !inner.contains('\\')) {
@@ -126,19 +127,19 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// A text that must be there.
+    /// Reads a required string field.
     pub(super) fn required_string(&self, name: &str) -> Result<String, ApiError> {
         let missing =
             || ApiError::invalid_params(format!("`{name}` is missing; it must be a string"));
         self.string(name)?.ok_or_else(missing)
     }
 
-    /// True or false; false if it is not there.
+    /// Reads a boolean field, which defaults to `false`.
     pub(super) fn boolean(&self, name: &str) -> Result<bool, ApiError> {
         Ok(self.read(name, "true or false")?.unwrap_or_default())
     }
 
-    /// A list of texts, of any length.
+    /// Reads a list of strings of any length.
     pub(super) fn string_list(
         &self,
         name: &str,
@@ -153,7 +154,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// A list of 1 to `max` texts.
+    /// Reads a list of 1 to `max` strings.
     pub(super) fn bounded_strings(
         &self,
         name: &str,
@@ -172,7 +173,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A body as text, without the mark that some programs put before UTF-8.
+/// Returns a non-empty body as UTF-8, without any byte-order mark.
 pub(super) fn body_as_str(body: &[u8]) -> Result<&str, ApiError> {
     let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
     if body.is_empty() {
@@ -181,12 +182,12 @@ pub(super) fn body_as_str(body: &[u8]) -> Result<&str, ApiError> {
     std::str::from_utf8(body).map_err(|_| ApiError::invalid_json("the body is not UTF-8"))
 }
 
-/// The complaint about a text that is no JSON; it tells the place, not the content.
+/// Returns the error for invalid JSON. It gives the position, but not the content.
 pub(super) fn invalid_json(error: &serde_json::Error) -> ApiError {
     ApiError::invalid_json(format!("this is no JSON: {error}"))
 }
 
-/// Names in backquotes, with commas.
+/// Formats names in backticks, separated by commas.
 pub(super) fn quoted(names: &[&str]) -> String {
     let quoted: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
     quoted.join(", ")

@@ -1,4 +1,4 @@
-//! What a recoverable room's history holds.
+//! API route that reads the stored events of a recoverable room.
 
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -17,7 +17,7 @@ use crate::{
     recovery::event::LoggedEvent,
 };
 
-/// The events of a recoverable room that are kept, oldest first.
+/// Responds with a page of a recoverable room's events, oldest first.
 pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
     let page = query.pagination()?;
     let namespace = query.value("namespace").unwrap_or_else(|| "/".to_owned());
@@ -44,7 +44,7 @@ pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
         let slot = slot_of(name);
         Offset { slot, position }.encode()
     };
-    // A page ends by its bytes, too. Where reading stopped at an event, there may be more.
+    // Pages are also limited in bytes. If reading stopped at an event, check whether more follow.
     let last = read.entries.last().map(|entry| entry.position);
     let next = match last.filter(|last| *last == read.up_to) {
         None => None,
@@ -65,7 +65,7 @@ pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
     }))
 }
 
-/// A page of what a recoverable room holds.
+/// A page of a recoverable room's history.
 #[derive(Serialize)]
 struct HistoryPage<'a> {
     room: &'a str,
@@ -76,7 +76,7 @@ struct HistoryPage<'a> {
     up_to: String,
 }
 
-/// An event of a recoverable room.
+/// One stored event of a recoverable room.
 #[derive(Serialize)]
 struct HistoryItem {
     offset: String,
@@ -103,7 +103,8 @@ impl HistoryItem {
         let id = String::from_utf8_lossy(id);
         Some(Self {
             offset: offset(entry.position),
-            // Of an emit to several rooms the id is told with the room, however many they are.
+            // For an emit to several rooms, the id always includes the room, however many rooms
+            // there were.
             id: match entry.multi_room_copy() {
                 Some(_) => format!("{} {room}", id.trim_end_matches(MULTI_ROOM_SUFFIX)),
                 None => id.into_owned(),

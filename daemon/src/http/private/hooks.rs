@@ -1,4 +1,4 @@
-//! The hooks and how they do, for people and for Prometheus.
+//! Status and Prometheus metrics of hooks.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::Api;
 use crate::{histogram::HistogramSnapshot, prometheus::MetricsPage};
 
-/// Each with what keeps it from answering; nothing if there is none.
+/// Returns the status and latest error of each hook, or `null` if none are configured.
 pub(super) fn to_json(api: &Api) -> Value {
     let hooks = api.node.hooks.iter().map(|hook| {
         let metrics = &hook.metrics;
@@ -26,7 +26,7 @@ pub(super) fn to_json(api: &Api) -> Value {
     Value::Array(hooks)
 }
 
-/// The same as metrics.
+/// Adds the hook metrics to `page`.
 pub(super) fn write_metrics(api: &Api, page: &mut MetricsPage) {
     let hooks: Vec<_> = api.node.hooks.iter().collect();
     if hooks.is_empty() {

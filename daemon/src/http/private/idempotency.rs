@@ -1,8 +1,8 @@
-//! Answers to emits that carried an idempotency key, so that a repeat gets the first answer instead
-//! of being sent again.
+//! The idempotency cache: stores the responses to emits that had an idempotency key, so that a
+//! retry gets the original response instead of being emitted again.
 //!
-//! Keys are the node's, not the API key's: a repeat counts as one also under a rotated key. What
-//! failed is forgotten, so a repeat tries again.
+//! Keys are scoped to the node, not to the API key, so a retry is recognized after key rotation.
+//! Failures are not cached, so their retries run again.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -15,48 +15,48 @@ use tokio::{sync::watch, time::Instant};
 use super::response::JsonResponse;
 use crate::locks::lock;
 
-/// How long an answer is remembered.
+/// Time for which a response is cached.
 const RESPONSE_TTL: Duration = Duration::from_secs(120);
 
-/// Answers remembered at most; beyond it the oldest are forgotten.
+/// Maximum number of cached responses. The oldest are evicted first.
 const MAX_ENTRIES: usize = 100_000;
 
-/// Bytes of answers and their keys remembered at most; beyond it the oldest are forgotten.
+/// Maximum total size of cached responses and their keys. The oldest are evicted first.
 const MAX_BYTES: usize = 64 << 20;
 
-/// The memory of answers; a cheap handle.
+/// Cache of emit responses by idempotency key. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdempotencyCache(Arc<Mutex<CacheState>>);
 
 #[derive(Debug, Default)]
 struct CacheState {
     entries: HashMap<Arc<str>, Entry>,
-    /// The settled ones, oldest first.
+    /// Completed keys with their completion times, oldest first.
     completed: VecDeque<(Instant, Arc<str>)>,
-    /// What the settled ones take.
+    /// Total size of the completed entries.
     bytes: usize,
 }
 
 #[derive(Debug)]
 enum Entry {
-    /// The first is under way.
+    /// The first request with this key is still in flight.
     InFlight(watch::Receiver<Option<JsonResponse>>),
-    /// The first was answered.
+    /// The first request with this key succeeded with this response.
     Completed(JsonResponse),
 }
 
-/// What a key means now.
+/// Result of claiming an idempotency key.
 #[derive(Debug)]
 pub(super) enum Claim {
-    /// It is new, and the caller's to settle.
+    /// The key is new. The caller must execute the request and complete the guard.
     New(ClaimGuard),
-    /// The answer to the first.
+    /// The cached response of an earlier request.
     Cached(JsonResponse),
-    /// The first is under way.
+    /// An earlier request with this key is still in flight.
     InFlight(ResponseWaiter),
 }
 
-/// The right to settle a key. Dropped unsettled, the key is free again.
+/// Exclusive claim on an idempotency key. Dropping it without completing frees the key.
 #[derive(Debug)]
 pub(super) struct ClaimGuard {
     cache: IdempotencyCache,
@@ -65,12 +65,12 @@ pub(super) struct ClaimGuard {
     is_completed: bool,
 }
 
-/// Waits for the first.
+/// Waits for the response of an in-flight request with the same key.
 #[derive(Debug)]
 pub(super) struct ResponseWaiter(watch::Receiver<Option<JsonResponse>>);
 
 impl IdempotencyCache {
-    /// Whether a key was seen before; if not, it is the caller's.
+    /// Looks up an idempotency key, and claims it for the caller if it is new.
     pub(super) fn claim(&self, id: &str, now: Instant) -> Claim {
         let mut state = lock(&self.0);
         state.evict(now);
@@ -93,7 +93,7 @@ impl IdempotencyCache {
 }
 
 impl CacheState {
-    /// Forgets what is too old or too much.
+    /// Evicts entries that have expired or exceed the size limits.
     fn evict(&mut self, now: Instant) {
         while let Some((at, _)) = self.completed.front() {
             let old = now.saturating_duration_since(*at) >= RESPONSE_TTL;
@@ -111,7 +111,7 @@ impl CacheState {
 }
 
 impl ClaimGuard {
-    /// Remembers the answer and gives it to those who wait.
+    /// Caches the response and passes it to any waiting duplicates.
     pub(super) fn complete(mut self, response: JsonResponse, now: Instant) {
         let mut state = lock(&self.cache.0);
         state.bytes += entry_bytes(&self.id, &response);
@@ -135,14 +135,14 @@ impl Drop for ClaimGuard {
 }
 
 impl ResponseWaiter {
-    /// The first's answer, or nothing if it failed. Cancel-safe.
+    /// Returns the first request's response, or `None` if it failed. Cancel-safe.
     pub(super) async fn wait(mut self) -> Option<JsonResponse> {
         let result = self.0.wait_for(Option::is_some).await;
         result.ok().and_then(|response| response.clone())
     }
 }
 
-/// Bytes that an answer takes, with what the tables need.
+/// Estimates the memory used by one entry, including table overhead.
 fn entry_bytes(id: &str, response: &JsonResponse) -> usize {
     const ENTRY_OVERHEAD_BYTES: usize = 200;
     id.len() + response.body.len() + ENTRY_OVERHEAD_BYTES

@@ -1,4 +1,4 @@
-//! Rooms, sockets and users as they are now.
+//! API routes that list the current rooms, sockets and users.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
     shard::target::{SocketInfo, Target},
 };
 
-/// The rooms of a namespace: by name, or those with the most sockets first.
+/// Lists the rooms of a namespace, ordered by name or by number of sockets.
 pub(super) async fn rooms(api: &Api, query: &Query) -> ApiResult {
     let (page, largest) = (query.pagination()?, is_ordered_by_size(query)?);
     let contains = query.value("contains").unwrap_or_default();
@@ -38,7 +38,7 @@ pub(super) async fn rooms(api: &Api, query: &Query) -> ApiResult {
     )))
 }
 
-/// The sockets in a room.
+/// Lists the sockets in a room.
 pub(super) async fn room(api: &Api, room: &str, query: &Query) -> ApiResult {
     let page = query.pagination()?;
     let namespace = namespace(query);
@@ -46,7 +46,7 @@ pub(super) async fn room(api: &Api, room: &str, query: &Query) -> ApiResult {
     Ok(sockets_page(api, room_target(room, &namespace), &page, head).await)
 }
 
-/// The users in a room, each with their connections.
+/// Lists the users in a room, each with their connections.
 pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> ApiResult {
     let (page, namespace) = (query.pagination()?, namespace(query));
     let target = room_target(room, &namespace);
@@ -75,7 +75,7 @@ pub(super) async fn presence(api: &Api, room: &str, query: &Query) -> ApiResult 
     )))
 }
 
-/// All sockets, or those of a namespace.
+/// Lists all sockets, optionally of one namespace.
 pub(super) async fn sockets(api: &Api, query: &Query) -> ApiResult {
     let page = query.pagination()?;
     let target = Target {
@@ -85,20 +85,20 @@ pub(super) async fn sockets(api: &Api, query: &Query) -> ApiResult {
     Ok(sockets_page(api, target, &page, |_| json!({})).await)
 }
 
-/// One socket.
+/// Returns one socket by id.
 pub(super) async fn socket(api: &Api, id: &str) -> ApiResult {
     let found = api
         .node
         .relay()
         .sockets(&api.node, Target::socket(id))
         .await;
-    // A room may have the id's form; only the socket itself is meant.
+    // A room can have the same name as a socket id, so pick the socket itself.
     let found = found.value.iter().find(|socket| *socket.id == *id);
     let found = found.ok_or_else(|| ApiError::not_found("there is no such socket"))?;
     Ok(JsonResponse::ok(&socket_json(found)))
 }
 
-/// A user and its sockets.
+/// Returns whether a user is connected, and lists the user's sockets.
 pub(super) async fn user(api: &Api, user: &str, query: &Query) -> ApiResult {
     let page = query.pagination()?;
     let target = Target {
@@ -109,7 +109,7 @@ pub(super) async fn user(api: &Api, user: &str, query: &Query) -> ApiResult {
     Ok(sockets_page(api, target, &page, head).await)
 }
 
-/// Whether the largest are to come first; then there is one page only.
+/// Returns whether rooms should be ordered by size. That order has only one page.
 fn is_ordered_by_size(query: &Query) -> Result<bool, ApiError> {
     match query.value("order").as_deref() {
         None | Some("name") => Ok(false),
@@ -135,8 +135,8 @@ fn room_target(room: &str, namespace: &str) -> Target {
     }
 }
 
-/// Behind what `head` makes of their number: how many sockets there are, the page, and where the next one
-/// begins.
+/// Builds a page of the sockets that match `target`, with their total count and the next cursor.
+/// `head` builds the other response fields from the count.
 async fn sockets_page(
     api: &Api,
     target: Target,
@@ -145,7 +145,7 @@ async fn sockets_page(
 ) -> JsonResponse {
     let (after, limit) = (page.after.clone(), page.limit);
     let relay = api.node.relay();
-    // One more tells whether there is another page.
+    // Fetch one extra socket to find out whether there is another page.
     let found = relay
         .sockets_page(&api.node, target, after, limit + 1)
         .await;

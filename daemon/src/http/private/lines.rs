@@ -1,4 +1,4 @@
-//! A body as lines, as they arrive. A line that is too long is passed over and told of.
+//! Splits a streamed body into lines. An overlong line is skipped and reported.
 
 use std::collections::VecDeque;
 
@@ -6,29 +6,29 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::Body;
 
-/// What was found in a body.
+/// A line read from a body.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Line {
-    /// A line without its end; it is not blank.
+    /// A non-blank line, without its newline.
     Text(Bytes),
-    /// A line with more bytes than allowed.
+    /// A line that exceeded the limit.
     TooLong,
 }
 
-/// PURE: cuts chunks into lines.
+/// PURE: splits chunks of bytes into lines.
 #[derive(Debug)]
 pub(super) struct LineSplitter {
-    /// Bytes that a line may have.
+    /// Maximum length of a line, in bytes.
     limit: usize,
-    /// The line that is not complete.
+    /// The current, incomplete line.
     partial: BytesMut,
-    /// The line that is not complete is too long, and was told of.
+    /// Whether the current line is too long and has already been reported.
     is_skipping: bool,
     /// Complete lines.
     lines: VecDeque<Line>,
 }
 
-/// The lines of a body.
+/// Reads an HTTP body line by line.
 #[derive(Debug)]
 pub(super) struct LineReader<B> {
     body: B,
@@ -37,7 +37,7 @@ pub(super) struct LineReader<B> {
 }
 
 impl LineSplitter {
-    /// A splitter for lines of at most `limit` bytes.
+    /// Creates a splitter for lines of at most `limit` bytes.
     pub(super) fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -47,7 +47,7 @@ impl LineSplitter {
         }
     }
 
-    /// Takes in the next bytes.
+    /// Feeds the next chunk of the body.
     pub(super) fn push(&mut self, mut chunk: &[u8]) {
         while let Some(end) = chunk.iter().position(|byte| *byte == b'\n') {
             self.extend(&chunk[..end]);
@@ -57,12 +57,12 @@ impl LineSplitter {
         self.extend(chunk);
     }
 
-    /// The body is over: its last line may lack its end.
+    /// Marks the end of the body, completing a last line that has no newline.
     pub(super) fn finish(&mut self) {
         self.end_line();
     }
 
-    /// The next complete line.
+    /// Returns the next complete line.
     pub(super) fn next(&mut self) -> Option<Line> {
         self.lines.pop_front()
     }
@@ -90,7 +90,7 @@ impl LineSplitter {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> LineReader<B> {
-    /// The lines of `body`, of at most `limit` bytes each.
+    /// Creates a reader for lines of at most `limit` bytes.
     pub(super) fn new(body: B, limit: usize) -> Self {
         Self {
             body,
@@ -99,12 +99,13 @@ impl<B: Body<Data = Bytes> + Unpin> LineReader<B> {
         }
     }
 
-    /// The next line, if it has been read already.
+    /// Returns the next line if it is already buffered.
     pub(super) fn next_buffered(&mut self) -> Option<Line> {
         self.splitter.next()
     }
 
-    /// The next line; nothing at the end. An error if the body broke off. Cancel-safe.
+    /// Reads the next line. Returns `None` at the end of the body, and an error if the body was
+    /// aborted. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Option<Line>, B::Error> {
         loop {
             if let Some(line) = self.next_buffered() {

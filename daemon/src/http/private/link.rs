@@ -1,4 +1,4 @@
-//! From a request to a linked backend.
+//! Upgrades an API request to the WebSocket link of a linked server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,13 +13,13 @@ use crate::{
     link::{Hello, Link, PublicEndpoint},
 };
 
-/// The header that says where a key is, as a URL.
+/// Response header that gives the location of a local API key file, as a URL.
 const KEY_FILE_HEADER: &str = "tidings-key-file";
 
-/// How soon a link ends after its key was revoked.
+/// Interval at which a link's API key is rechecked, so that revoking it closes the link.
 const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Answers with an upgrade, and serves the link behind it.
+/// Accepts the WebSocket upgrade and spawns a task that serves the link.
 pub(super) fn accept_link(
     api: Arc<Api>,
     head: Parts,
@@ -46,7 +46,7 @@ pub(super) fn accept_link(
             relay: node.relay().clone(),
             read_ahead,
             draining: shutdown,
-            // Keys are looked at here, whoever serves the link.
+            // Recheck the key on the control plane, even if a shard serves the link.
             revoked: AbortOnDropHandle::new(tokio::spawn(async move {
                 wait_for_revocation(&api, &headers).await;
             })),
@@ -60,7 +60,8 @@ pub(super) fn accept_link(
     Ok(accepted.map(http_body_util::Either::Left))
 }
 
-/// Tells a program on this machine where a key is that it may be able to read.
+/// Tells a caller on the loopback interface where to find an API key file, which it may have
+/// permission to read.
 pub(super) fn add_key_file_header(api: &Api, peer: PeerInfo, headers: &mut HeaderMap) {
     let file = api.accounts.keys().machine_key_url();
     let file = file.filter(|_| peer.ip.to_canonical().is_loopback());
@@ -69,7 +70,7 @@ pub(super) fn add_key_file_header(api: &Api, peer: PeerInfo, headers: &mut Heade
     }
 }
 
-/// Where clients reach the node, and how the backend can pass them on.
+/// Describes the public listener, so that a linked server can proxy clients to it.
 fn public_endpoint(api: &Api) -> PublicEndpoint {
     let (node, access) = (&api.node, api.access.load());
     let server_cert = node.certificate.current.as_ref();
@@ -89,7 +90,7 @@ fn public_endpoint(api: &Api) -> PublicEndpoint {
     }
 }
 
-/// Ready once a key does not allow it any more.
+/// Completes once the API key in `headers` no longer authorizes a link.
 async fn wait_for_revocation(api: &Api, headers: &HeaderMap) {
     loop {
         tokio::time::sleep(KEY_RECHECK_INTERVAL).await;

@@ -1,11 +1,11 @@
-//! Socket.IO servers that are linked to the node, for people and for Prometheus.
+//! Status and Prometheus metrics of linked Socket.IO servers.
 
 use serde_json::{Value, json};
 
 use super::Api;
 use crate::{histogram::HistogramSnapshot, prometheus::MetricsPage};
 
-/// Which there are and how they do; nothing if no namespace needs one.
+/// Returns the status of each linked server, or `null` if no namespace is linked.
 pub(super) fn to_json(api: &Api) -> Value {
     if !api.node.handler.has_linked_namespaces() {
         return Value::Null;
@@ -27,7 +27,7 @@ pub(super) fn to_json(api: &Api) -> Value {
     json!({ "linked": linked.collect::<Vec<_>>(), "clientsWaiting": servers.waiting_clients() })
 }
 
-/// The same as metrics.
+/// Adds the metrics of linked servers to `page`.
 pub(super) fn write_metrics(api: &Api, page: &mut MetricsPage) {
     if !api.node.handler.has_linked_namespaces() {
         return;

@@ -1,4 +1,4 @@
-//! Connections to the private listener and to the admin socket, until they end or the node leaves.
+//! Accepts and serves connections on the private listener and the admin socket.
 
 use std::{any::Any, convert::Infallible, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -23,20 +23,20 @@ use crate::{
     tls::ServerCert,
 };
 
-/// How long a peer may take for the head of a request, and a kept connection may be idle.
+/// Time allowed for a request head to arrive. Also the idle timeout of a keep-alive connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// How long a peer may take for the TLS handshake.
+/// Time allowed for the TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a peer may take, once the node is leaving, to read the answer that is under way.
+/// Time that an in-flight response gets to complete after shutdown begins.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
-/// The cap of hyper's read buffer, unless `limits.header` is larger.
+/// Maximum size of hyper's read buffer, unless `limits.header` is larger.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 impl Api {
-    /// Serves the private API until `shutdown`; then answers what was asked before, and returns.
+    /// Serves the private API until `shutdown`, then finishes in-flight requests and returns.
     pub(crate) async fn serve(
         self: Arc<Self>,
         listener: TcpListener,
@@ -45,7 +45,7 @@ impl Api {
     ) {
         let accept = async || {
             let (stream, peer) = listener.accept().await?;
-            // Answers are small and each is wanted at once.
+            // Responses are small and latency-sensitive.
             let _ = stream.set_nodelay(true);
             Ok((stream, peer.ip().to_canonical()))
         };
@@ -79,7 +79,7 @@ impl Api {
         accept_loop("private", accept, serve, &shutdown).await;
     }
 
-    /// Serves one connection to the private listener.
+    /// Serves one connection to the private listener, starting on the fast path.
     async fn serve_connection(
         self: Arc<Self>,
         stream: Box<dyn Stream>,
@@ -109,8 +109,8 @@ impl Api {
         hyper_connection(io, header_limit, handler, shutdown).await;
     }
 
-    /// Serves the admin socket, as [`Api::serve`] does the private API. Whoever may write to the
-    /// socket may ask.
+    /// Serves the admin socket, like [`Api::serve`]. Write access to the socket is the only
+    /// authorization.
     pub(crate) async fn serve_admin(
         self: Arc<Self>,
         listener: UnixListener,
@@ -120,7 +120,7 @@ impl Api {
         let serve = |stream: UnixStream, permit: ConnectionPermit| {
             let (api, shutdown) = (self.clone(), shutdown.clone());
             async move {
-                // Whoever may open the socket may be silent on it.
+                // Anyone who can open the socket is trusted, so idle connections are not evicted.
                 let _permit = permit.into_permanent();
                 let handler: RequestHandler = Box::new(move |request| {
                     let api = api.clone();
@@ -140,22 +140,22 @@ impl Api {
     }
 }
 
-/// What a connection reads and writes. One type for all, so that hyper is compiled for one.
+/// A connection's byte stream. Used as a trait object so that hyper is instantiated only once.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Stream for T {}
 
-/// The same, as hyper has it.
+/// The stream type given to hyper, including any bytes that the fast path has already read.
 type Io = PrefixedStream<Box<dyn Stream>>;
 
-/// What is behind an upgrade, and what has come by it already.
+/// Takes the stream back from hyper after an upgrade, with the bytes already read from it.
 pub(super) fn into_raw_stream(upgraded: Upgraded) -> Option<(Box<dyn Stream>, Bytes)> {
     let parts = upgraded.downcast::<TokioIo<Io>>().ok()?;
     let PrefixedStream { bytes, stream } = parts.io.into_inner();
     Some((stream, [parts.read_buf, bytes].concat().into()))
 }
 
-/// The TCP connection that a stream is, if it is one.
+/// Downcasts to a plain TCP stream, or returns the stream unchanged if it is something else.
 pub(super) fn try_into_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Stream>> {
     if (&*stream as &dyn Any).is::<TcpStream>() {
         let stream: Box<dyn Any> = stream;
@@ -164,10 +164,10 @@ pub(super) fn try_into_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn
     Err(stream)
 }
 
-/// Answers requests.
+/// A type-erased HTTP request handler.
 type RequestHandler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<Response> + Send + Sync>;
 
-/// Serves one connection; at `shutdown` it ends after the answer that is under way.
+/// Serves one connection with hyper. On `shutdown`, closes it after the in-flight response.
 async fn hyper_connection(
     io: Io,
     header_limit: usize,
@@ -186,9 +186,10 @@ async fn hyper_connection(
             .serve_connection(TokioIo::new(io), service)
             .with_upgrades()
     );
-    // A connection that breaks concerns nobody but its caller, which sees it.
+    // Connection errors are ignored, since they affect only the caller, which sees them itself.
     tokio::select! {
-        // A request that was read already is under way.
+        // Poll the connection first, so that a request that has already arrived counts as in
+        // flight.
         biased;
         _ = hyper_connection.as_mut() => return,
         () = shutdown.cancelled() => hyper_connection.as_mut().graceful_shutdown(),

@@ -1,4 +1,4 @@
-//! Login at the admin page, and its end.
+//! Login, logout and session renewal for the admin page.
 
 use std::time::Duration;
 
@@ -25,10 +25,11 @@ use crate::{
     http::login::is_json,
 };
 
-/// Bytes of a login at most: anybody may send one.
+/// Maximum size of a login body. Small, because the route is unauthenticated.
 pub(super) const MAX_BODY_BYTES: usize = 8 << 10;
 
-/// Answers a request about the login itself, which the page's own origin makes.
+/// Handles the admin session routes. The caller has already checked that the request is
+/// same-origin.
 pub(super) async fn reply(
     api: &Api,
     operation: Operation,
@@ -60,14 +61,14 @@ pub(super) async fn reply(
     }
 }
 
-/// The token that was there before opens nothing afterwards.
+/// Logs an admin in, and revokes the session that the request carried, if any.
 async fn log_in(
     api: &Api,
     head: &Parts,
     peer: PeerInfo,
     body: &[u8],
 ) -> Result<Response, ApiError> {
-    // A form of another site cannot send this type.
+    // Prevents login CSRF: a cross-site form cannot send this content type.
     if !is_json(&head.headers) {
         return Err(ApiError::unsupported_media_type());
     }
@@ -124,7 +125,8 @@ fn log_out(
     ))
 }
 
-/// A name that nobody has may be a password in the wrong field: it stays out of the log.
+/// Writes a failed login to the audit log. An unknown name is omitted, since it may be a password
+/// typed into the wrong field.
 async fn log_failure(api: &Api, name: &str, peer: PeerInfo, error: &LoginError) {
     let known = api.accounts.admins().exists(name).await;
     let admin = if known { name } else { "(unknown)" };
@@ -132,7 +134,7 @@ async fn log_failure(api: &Api, name: &str, peer: PeerInfo, error: &LoginError) 
         LoginError::Account(AccountError::WrongCredentials) => "wrong name or password",
         LoginError::Account(_) => "not looked at",
         LoginError::Locked(locked) if locked.is_first => "locked",
-        // Such may come as often as the network carries them.
+        // Not logged, since attempts on a locked account can arrive at network speed.
         LoginError::Locked(_) => return,
     };
     tracing::warn!(

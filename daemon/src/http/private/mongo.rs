@@ -1,4 +1,4 @@
-//! How the shared MongoDB is, for people and for Prometheus.
+//! Status and Prometheus metrics of the application's MongoDB.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,7 +16,7 @@ use crate::{
     streams::StreamMetrics,
 };
 
-/// MongoDB in detailed health; nothing if none is shared.
+/// Returns the MongoDB section of the detailed health, or `null` if MongoDB is not configured.
 pub(super) fn status_json(node: &Node) -> Value {
     let Some(mongo) = &node.mongo else {
         return Value::Null;
@@ -38,7 +38,7 @@ pub(super) fn status_json(node: &Node) -> Value {
     status_json
 }
 
-/// How ends of sessions are noticed.
+/// Describes how the node currently detects that sessions have ended.
 fn logout_detection_json(mode: &WatchMode) -> Value {
     match mode {
         WatchMode::Waiting => json!({ "by": "nothing" }),
@@ -68,7 +68,7 @@ fn stream_json(metrics: &StreamMetrics) -> Value {
     })
 }
 
-/// A figure of each stream.
+/// Metrics reported for each change stream.
 const STREAM_METRICS: [MetricDef<StreamMetrics, u64>; 6] = metric_defs! {
     "mongodb_stream_reading" = |it| u64::from(it.is_reading.load(Relaxed)),
         "1 if this node reads the stream, else 0.";
@@ -82,7 +82,7 @@ const STREAM_METRICS: [MetricDef<StreamMetrics, u64>; 6] = metric_defs! {
     "mongodb_stream_lost_total" = |it| it.gaps.load(Relaxed), "How often changes were missed.";
 };
 
-/// A figure of the logins that an application keeps there.
+/// Metrics of the sessions stored in MongoDB.
 const SESSION_METRICS: [MetricDef<mongo_sessions::Metrics>; 4] = metric_defs! {
     "mongodb_sessions_malformed_total" = |it| it.malformed.load(Relaxed) as f64,
         "Documents of sessions that could not be read.";
@@ -94,7 +94,7 @@ const SESSION_METRICS: [MetricDef<mongo_sessions::Metrics>; 4] = metric_defs! {
         "Checks of the sessions of all connected clients.";
 };
 
-/// The figures of a node that shares a MongoDB.
+/// Adds the MongoDB metrics to `page`, if MongoDB is configured.
 pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
     let Some(mongo) = &node.mongo else { return };
     let (health, since_ms) = match mongo.health() {

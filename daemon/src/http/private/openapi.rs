@@ -1,14 +1,18 @@
-//! The served description of the API, OpenAPI 3.1, made of `routes.json`. Pure.
+//! Generates the API's OpenAPI 3.1 document from `routes.json`. Pure.
 //!
-//! Schemas stand there in short. A text is a type or the name of a shared schema, perhaps with `|null`, or with `[]`
-//! for a list of such; after `: ` comes what it is for. `any` is any JSON, `time` a text by RFC 3339. `[…]` is a list,
-//! too. An object lists fields, those that may be absent with a `?`; a `$` marks what is to stand in the schema itself.
+//! `routes.json` writes schemas in a shorthand:
+//!
+//! - A string is a type or the name of a shared schema. It may be followed by `[]` for a list,
+//!   by `|null`, and by `: ` and a description. `any` is any JSON, and `time` is an RFC 3339 string.
+//! - An array `[…]` is a list of its first element.
+//! - An object lists fields. A trailing `?` marks an optional field, and a leading `$` marks a
+//!   keyword of the schema itself.
 
 use serde_json::{Map, Value, json};
 
 use super::routes::{ROUTES, Route};
 
-/// What any route that needs a key may answer, and any that takes a whole body.
+/// Error responses common to all routes that need a key, and to all routes that read a whole body.
 const COMMON_ERROR_RESPONSES: [&[(&str, &str)]; 2] = [
     &[
         ("400", "Invalid"),
@@ -20,7 +24,7 @@ const COMMON_ERROR_RESPONSES: [&[(&str, &str)]; 2] = [
     &[("408", "Timeout"), ("413", "TooLarge")],
 ];
 
-/// The whole description.
+/// Builds the OpenAPI document.
 pub(super) fn document() -> Value {
     let mut paths = json!({});
     for route in &ROUTES.routes {
@@ -45,7 +49,7 @@ pub(super) fn document() -> Value {
 fn operation(route: &Route) -> Value {
     let media = route.r#type.as_deref().unwrap_or("application/json");
     let mut responses = route.responses.clone();
-    // What comes line by line is refused line by line.
+    // A streamed body gets its errors line by line instead.
     let has_body = route.body.is_some() && route.r#type.is_none();
     let applies = [route.scope.is_some(), has_body];
     for (errors, _) in COMMON_ERROR_RESPONSES
@@ -86,7 +90,8 @@ fn operation(route: &Route) -> Value {
     operation
 }
 
-/// An answer of this type: a shared one by its name, or what it means, its schema and its headers.
+/// Expands a response, given either as the name of a shared one or as
+/// `[description, schema, headers]`.
 fn response(shorthand: &Value, media: &str) -> Value {
     if let Some(name) = shorthand.as_str() {
         return component_ref("responses", name);
@@ -101,7 +106,7 @@ fn response(shorthand: &Value, media: &str) -> Value {
     response
 }
 
-/// The schema that is written in short.
+/// Expands a shorthand schema to JSON Schema.
 fn expand_schema(shorthand: &Value) -> Value {
     let parts = match shorthand {
         Value::String(text) => return expand_type_name(text),
@@ -175,7 +180,7 @@ fn map_values(all: &Map<String, Value>, full: impl Fn(&Value) -> Value) -> Value
 mod tests {
     use super::*;
 
-    /// Everything that a part of the document refers to.
+    /// Collects all `$ref` targets in `part`.
     fn references<'a>(part: &'a Value, found: &mut Vec<&'a str>) {
         match part {
             Value::Object(parts) => {

@@ -1,5 +1,5 @@
-//! What the admin page shows every two seconds: this node's figures since the start, and the
-//! cluster as it sees it. Read from counters that are there; no shard is asked.
+//! Data for the admin page's dashboard, which polls it every two seconds: this node's counters and
+//! its view of the cluster. Reads existing counters and never queries a shard.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// The figures. A page makes rates of two of them.
+/// Responds with the current values. The page computes rates from two successive responses.
 pub(super) async fn get(api: &Api) -> ApiResult {
     let node = &api.node;
     let body = json!({
@@ -59,7 +59,7 @@ fn phase_name(node: &Node) -> &'static str {
     }
 }
 
-/// What there is now.
+/// Returns the current gauges.
 fn gauges_json(node: &Node) -> Value {
     let shards = &node.shards;
     let waiting = shards.iter().map(|shard| {
@@ -76,7 +76,7 @@ fn gauges_json(node: &Node) -> Value {
     })
 }
 
-/// What there was since the start.
+/// Returns the counters since startup.
 fn totals_json(api: &Api) -> Value {
     let node = &api.node;
     let sum = |metric: fn(&ShardMetrics) -> u64| -> u64 {
@@ -111,7 +111,7 @@ fn closes_json(node: &Node) -> Value {
     Value::Object(closes_json.collect())
 }
 
-/// Each limit as it is configured, and how often it held something back.
+/// Returns the configured value of each limit, and how often it was hit.
 fn limits_json(api: &Api) -> Value {
     let node = &api.node;
     let (rules, access) = (node.limits.rules(), api.access.load());
@@ -151,7 +151,7 @@ fn configured_limit(rules: &LimitRules, limit: LimitKind) -> u32 {
     }
 }
 
-/// The memory that recoverable rooms take, and how much they may.
+/// Returns the memory use of recoverable rooms, and its limit.
 async fn recovery_json(node: &Node) -> Value {
     let (_, bytes) = slots::history_usage(node).await;
     json!({ "bytes": bytes, "limit": node.recovery.memory_limit() })

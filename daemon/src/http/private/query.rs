@@ -1,31 +1,31 @@
-//! The query of a request, and pages of what it asks for. Pure.
+//! Parsing of query strings, and cursor-based pagination. Pure.
 
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
 use super::{error::ApiError, fields::quoted};
 
-/// Items on a page if the caller does not say.
+/// Page size if the caller gives no `limit`.
 const DEFAULT_PAGE_SIZE: usize = 100;
 
-/// Items on a page at most.
+/// Maximum page size.
 const MAX_PAGE_SIZE: usize = 1000;
 
-/// A query's parameters.
+/// The decoded parameters of a query string.
 #[derive(Debug, Default)]
 pub(super) struct Query(Vec<(String, String)>);
 
-/// The part of a list that is asked for.
+/// Pagination parameters of a list request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Pagination {
-    /// Items at most.
+    /// Maximum number of items to return.
     pub(super) limit: usize,
-    /// Items whose name comes after this one.
+    /// Cursor: only items whose name sorts after this are returned.
     pub(super) after: Option<String>,
 }
 
 impl Query {
-    /// Reads a query whose parameters are all among `allowed`; none comes twice.
+    /// Parses a query string, rejecting duplicate parameters and those not in `allowed`.
     pub(super) fn parse(query: Option<&str>, allowed: &[&str]) -> Result<Self, ApiError> {
         let mut pairs: Vec<(String, String)> = Vec::new();
         for pair in query
@@ -54,7 +54,7 @@ impl Query {
         Ok(Self(pairs))
     }
 
-    /// A parameter's value.
+    /// Returns the value of a parameter.
     pub(super) fn value(&self, name: &str) -> Option<String> {
         self.0
             .iter()
@@ -62,7 +62,7 @@ impl Query {
             .map(|(_, value)| value.clone())
     }
 
-    /// The page that `limit` and `after` ask for.
+    /// Parses the `limit` and `after` parameters.
     pub(super) fn pagination(&self) -> Result<Pagination, ApiError> {
         let limit = match self.value("limit") {
             None => DEFAULT_PAGE_SIZE,
@@ -82,8 +82,8 @@ impl Query {
 }
 
 impl Pagination {
-    /// Cuts the page out of all items, which are ordered by name. Answers the items, and the name
-    /// to go on after, or null.
+    /// Selects the requested page from `items`, which must be sorted by name. Returns the items as
+    /// JSON, and the cursor of the next page or `null`.
     pub(super) fn paginate<T>(
         &self,
         items: impl Iterator<Item = T>,

@@ -1,30 +1,31 @@
-//! Having the settings read anew: what an operator asks for, and is told. Who reads them stands above.
+//! Requests to reload the settings, and their results. The reload itself is done by the lifecycle
+//! layer.
 
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Api;
 
-/// What became of a reload that was carried out.
+/// Result of a successful reload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ReloadReport {
-    /// Changed settings that the node goes by now.
+    /// Changed settings that are now in effect.
     pub(crate) applied: Vec<String>,
     /// Changed settings that need a restart.
     pub(crate) restart: Vec<String>,
 }
 
-/// Who asks for a reload, and is told what became of it.
+/// A reload request, which consists of the channel for its result.
 pub(crate) type ReloadRequest = oneshot::Sender<Result<ReloadReport, String>>;
 
 impl Api {
-    /// Lets operators have the settings read anew.
+    /// Enables reloading, by sending requests to `reload`.
     pub(crate) fn with_reload(mut self, reload: mpsc::Sender<ReloadRequest>) -> Self {
         self.reload = Some(reload);
         self
     }
 
-    /// Has the settings read anew; says what came of it, or why nothing did.
+    /// Requests a reload of the settings and waits for the result.
     pub(in crate::http) async fn reload(&self) -> Result<ReloadReport, String> {
         let (reply_tx, reply_rx) = oneshot::channel();
         let reload = self

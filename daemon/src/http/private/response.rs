@@ -1,4 +1,4 @@
-//! Answers of the API, whole or line by line.
+//! Response types of the private API, buffered or streamed.
 
 use std::{
     convert::Infallible,
@@ -17,32 +17,33 @@ use hyper::{
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-/// The type of most answers.
+/// Content type of JSON responses.
 pub(super) const JSON_CONTENT_TYPE: &str = "application/json";
 
-/// Headers of every answer.
+/// Headers added to every response.
 pub(super) static COMMON_HEADERS: [(HeaderName, &str); 2] = [
     (CACHE_CONTROL, "no-store"),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
 
-/// An answer on its way to the caller.
+/// An HTTP response with a buffered or streamed body.
 pub(crate) type Response = hyper::Response<Either<Full<Bytes>, ChannelBody>>;
 
-/// A whole JSON answer; cheap to clone.
+/// A status code and a complete JSON body. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JsonResponse {
-    /// What became of the request.
+    /// HTTP status code.
     pub(super) status: StatusCode,
-    /// A JSON text, or nothing.
+    /// JSON body. May be empty.
     pub(super) body: Bytes,
 }
 
-/// A body that is written while it is being made; it ends when its sender is gone.
+/// A response body streamed from a channel. Ends when the sender is dropped.
 #[derive(Debug)]
 pub(crate) struct ChannelBody(pub(super) mpsc::Receiver<Bytes>);
 
-/// Names the nodes that did not answer, if any: then the rest is not all that there is.
+/// Adds an `unreachable` field that lists the nodes that did not reply, if any. The result is then
+/// incomplete.
 pub(super) fn with_unreachable(
     mut body: serde_json::Value,
     unreachable: &[Arc<str>],
@@ -54,7 +55,7 @@ pub(super) fn with_unreachable(
 }
 
 impl JsonResponse {
-    /// An answer with a JSON text.
+    /// Creates a response from serialized JSON.
     pub(in crate::http) fn new(status: StatusCode, body: impl Into<Bytes>) -> Self {
         Self {
             status,
@@ -62,33 +63,33 @@ impl JsonResponse {
         }
     }
 
-    /// An answer with a value as JSON.
+    /// Creates a response by serializing `value`.
     pub(super) fn with_status(status: StatusCode, value: &impl Serialize) -> Self {
         let body = serde_json::to_vec(value).expect("answers have string keys only");
         Self::new(status, body)
     }
 
-    /// What was asked for.
+    /// Returns 200 OK with `value`.
     pub(super) fn ok(value: &impl Serialize) -> Self {
         Self::with_status(StatusCode::OK, value)
     }
 
-    /// It was taken in.
+    /// Returns 202 Accepted with `value`.
     pub(super) fn accepted(value: &impl Serialize) -> Self {
         Self::with_status(StatusCode::ACCEPTED, value)
     }
 
-    /// It was made.
+    /// Returns 201 Created with `value`.
     pub(super) fn created(value: &impl Serialize) -> Self {
         Self::with_status(StatusCode::CREATED, value)
     }
 
-    /// It is gone.
+    /// Returns 204 No Content.
     pub(super) fn no_content() -> Self {
         Self::new(StatusCode::NO_CONTENT, Bytes::new())
     }
 
-    /// It is over, except perhaps on these nodes.
+    /// Returns the response to a revocation: 204, or 200 with the nodes that could not be reached.
     pub(super) fn revoked(unreachable: &[Arc<str>]) -> Self {
         match unreachable {
             [] => Self::no_content(),
@@ -96,7 +97,7 @@ impl JsonResponse {
         }
     }
 
-    /// The HTTP form.
+    /// Converts this into an HTTP response.
     pub(super) fn http_response(self) -> Response {
         let empty = self.body.is_empty();
         let mut http_response = self.http_response_as(JSON_CONTENT_TYPE);
@@ -106,7 +107,7 @@ impl JsonResponse {
         http_response
     }
 
-    /// The HTTP form of an answer that is no JSON.
+    /// Converts this into an HTTP response with a content type other than JSON.
     pub(super) fn http_response_as(self, content_type: &'static str) -> Response {
         with_headers(
             self.status,
@@ -116,7 +117,7 @@ impl JsonResponse {
     }
 }
 
-/// An answer of which more comes through the sender of `lines`.
+/// Returns an NDJSON response whose body is streamed from `lines`.
 pub(super) fn ndjson_stream(lines: mpsc::Receiver<Bytes>) -> Response {
     with_headers(
         StatusCode::OK,
@@ -125,7 +126,7 @@ pub(super) fn ndjson_stream(lines: mpsc::Receiver<Bytes>) -> Response {
     )
 }
 
-/// Bytes of which more come through the sender of `pieces`.
+/// Returns a binary response whose body is streamed from `chunks`.
 pub(super) fn byte_stream(chunks: mpsc::Receiver<Bytes>) -> Response {
     let body = Either::Right(ChannelBody(chunks));
     with_headers(StatusCode::OK, "application/octet-stream", body)

@@ -1,5 +1,5 @@
-//! Every route of the private API, as `routes.json` declares it: who may ask there and what for. The served
-//! description is made of the same.
+//! Route table of the private API, loaded from `routes.json`. The OpenAPI document is generated
+//! from the same file.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::LazyLock};
 
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::{error::ApiError, query::Query};
 use crate::app::keys::Scope;
 
-/// What is done at a route.
+/// The operation that a route performs. Serialized as its OpenAPI `operationId`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Operation {
@@ -60,7 +60,7 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// Whether it emits what is the whole body of its request.
+    /// Returns whether this is an emit whose body is read in full rather than streamed.
     pub(super) fn is_buffered_emit(self) -> bool {
         matches!(
             self,
@@ -75,7 +75,7 @@ impl Operation {
         )
     }
 
-    /// Whether it is about the login at the page itself.
+    /// Returns whether this is one of the admin page's session routes.
     pub(super) fn is_login(self) -> bool {
         matches!(
             self,
@@ -84,20 +84,20 @@ impl Operation {
     }
 }
 
-/// One route.
+/// A route's method, path, authorization and documentation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Route {
     pub(super) method: String,
-    /// Steps in braces stand for any text.
+    /// Path pattern. A segment in braces matches any non-empty text.
     pub(super) path: String,
     #[serde(rename = "call")]
     pub(super) operation: Operation,
-    /// What a key must allow; null if no key is needed.
+    /// Scope that the API key must have, or `None` if no key is needed.
     #[serde(deserialize_with = "Option::deserialize")]
     pub(super) scope: Option<Scope>,
-    /// Whether the session of an admin at the page may do it, as a key with the scope may. What hands out
-    /// secrets, changes what the node is, or speaks for users, needs a key.
+    /// Whether an admin session may be used instead of an API key. Routes that return secrets,
+    /// alter the node itself or act on behalf of users always need a key.
     #[serde(default)]
     #[serde(rename = "page")]
     pub(super) allows_admin_session: bool,
@@ -107,42 +107,43 @@ pub(super) struct Route {
     /// Names of shared parameters.
     #[serde(default)]
     pub(super) parameters: Vec<String>,
-    /// The schema of the body, if it takes one.
+    /// Schema of the request body, if there is one.
     pub(super) body: Option<Value>,
-    /// Whether the body may be left out.
+    /// Whether the body may be omitted.
     #[serde(default)]
     #[serde(rename = "optional")]
     pub(super) body_optional: bool,
-    /// The type of the body and of what is answered, if that is no JSON.
+    /// Content type of the request and response, if it is not JSON.
     pub(super) r#type: Option<String>,
-    /// By status: a shared answer's name, or a new one. What all routes may answer is left out.
+    /// Responses by status, inline or by the name of a shared one. Errors common to all routes are
+    /// omitted.
     #[serde(rename = "answers")]
     pub(super) responses: Map<String, Value>,
 }
 
-/// What `routes.json` holds. [`description`](super::description) says how schemas are written there.
+/// The contents of `routes.json`. See [`openapi`](super::openapi) for its schema shorthand.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RouteTable {
-    /// The busiest first.
+    /// All routes, with the most frequently used first.
     pub(super) routes: Vec<Route>,
-    /// Where each stands (`path`, `query`, `header`), its name there, what it is for, and its schema.
+    /// Shared parameters: location (`path`, `query` or `header`), name, description and schema.
     pub(super) parameters: BTreeMap<String, (String, String, String, Value)>,
-    /// What it means, the schema and the headers of each.
+    /// Shared responses: description, schema and headers.
     #[serde(rename = "answers")]
     pub(super) responses: Map<String, Value>,
     pub(super) schemas: Map<String, Value>,
-    /// What else the served description says.
+    /// The remaining, static parts of the OpenAPI document.
     pub(super) document: Value,
 }
 
-/// All routes.
+/// The route table, parsed on first use.
 pub(super) static ROUTES: LazyLock<RouteTable> = LazyLock::new(|| {
     serde_json::from_str(include_str!("routes.json")).expect("a test reads the same file")
 });
 
 impl Route {
-    /// Reads the query of a request, which has none but the route's parameters.
+    /// Parses a query string, allowing only this route's parameters.
     pub(super) fn query(&self, query: Option<&str>) -> Result<Query, ApiError> {
         let known = self.parameters.iter().map(|name| &ROUTES.parameters[name]);
         let known = known.filter(|(location, ..)| location == "query");
@@ -151,18 +152,18 @@ impl Route {
     }
 }
 
-/// The texts of a path that stand where the route has braces, in order.
+/// Decoded path segments that matched the braces of a route's pattern, in order.
 pub(super) type PathParams = Vec<String>;
 
-/// The route of a request.
+/// Finds the route for a request, and extracts its path parameters.
 pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, PathParams), ApiError> {
-    // The busiest has nothing to take apart.
+    // Fast path: the most frequently used route has no parameters.
     let busiest = ROUTES.routes.first();
     if let Some(route) = busiest.filter(|route| route.path == path && route.method == method) {
         return Ok((route, PathParams::new()));
     }
     let segments = segments(path)?;
-    // What answers to GET answers to HEAD; the body is left out on the way.
+    // HEAD is routed like GET, and hyper omits the body.
     let method = if method == "HEAD" { "GET" } else { method };
     let mut allow: Vec<&str> = Vec::new();
     for route in &ROUTES.routes {
@@ -180,7 +181,7 @@ pub(super) fn find(method: &str, path: &str) -> Result<(&'static Route, PathPara
     Err(ApiError::method_not_allowed(allow.join(", ")))
 }
 
-/// The steps of a path, each without its escapes.
+/// Splits a path into percent-decoded segments.
 fn segments(path: &str) -> Result<Vec<Cow<'_, str>>, ApiError> {
     let decode = |segment| percent_decode_str(segment).decode_utf8();
     let segments: Result<Vec<_>, _> = path.split('/').map(decode).collect();

@@ -1,4 +1,4 @@
-//! Sessions, made and ended by a backend.
+//! API routes with which a backend creates and revokes sessions.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::{app::accounts::SessionView, clock::now_ms};
 
 const CREATE_FIELDS: [&str; 3] = ["userId", "ttl", "sessionID"];
 
-/// Makes a session.
+/// Creates a session.
 pub(super) async fn create(api: &Api, body: &[u8]) -> ApiResult {
     let fields = Fields::parse(body, &CREATE_FIELDS)?;
     let user = fields.required_string("userId")?;
@@ -21,19 +21,19 @@ pub(super) async fn create(api: &Api, body: &[u8]) -> ApiResult {
     Ok(JsonResponse::created(&SessionView::from(&session)))
 }
 
-/// Shows a session.
+/// Returns a session by id.
 pub(super) async fn get(api: &Api, id: &str) -> ApiResult {
     let session = api.accounts.session(id, now_ms()).await?;
     Ok(JsonResponse::ok(&SessionView::from(&session)))
 }
 
-/// Ends a session and its sockets.
+/// Revokes a session and disconnects its sockets.
 pub(super) async fn delete(api: &Api, id: &str) -> ApiResult {
     let revoked = api.accounts.revoke_session(id, now_ms()).await?;
     Ok(JsonResponse::revoked(&revoked.unreachable_nodes))
 }
 
-/// Ends all sessions of a user and their sockets.
+/// Revokes all sessions of a user and disconnects their sockets.
 pub(super) async fn delete_all(api: &Api, user: &str) -> ApiResult {
     let revoked = api.accounts.revoke_user(user, now_ms()).await?;
     Ok(JsonResponse::revoked(&revoked.unreachable_nodes))

@@ -1,4 +1,4 @@
-//! Recoverable rooms: who holds which slot, and how much is kept.
+//! Status and Prometheus metrics of recoverable rooms: slot ownership, the roster, and memory use.
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
@@ -13,12 +13,12 @@ use super::{
 };
 use crate::{node::Node, prometheus::MetricsPage};
 
-/// Every slot as this node knows it.
+/// Responds with the status of every slot, as known to this node.
 pub(super) async fn get(api: &Api) -> ApiResult {
     Ok(JsonResponse::ok(&to_json(&api.node).await))
 }
 
-/// The slots in JSON.
+/// Returns the roster and the status of all slots as JSON.
 pub(in crate::http) async fn to_json(node: &Node) -> Value {
     let history = node.recovery.history();
     let slots = history.status().await;
@@ -74,12 +74,13 @@ fn slot_json(slot: &SlotStatus) -> Value {
     })
 }
 
-/// A node's id as people see it.
+/// Formats a node id for display.
 fn hex(NodeId(id): NodeId) -> String {
     format!("{id:016x}")
 }
 
-/// A node will not come back: it is not counted any more, and never heard again.
+/// Permanently removes a node from the roster. It no longer counts towards the quorum, and its
+/// messages are ignored.
 pub(in crate::http) async fn forget_node(api: &Api, id: &str) -> ApiResult {
     let parsed = (id.len() == 16).then(|| u64::from_str_radix(id, 16));
     let Some(Ok(id)) = parsed else {
@@ -130,7 +131,7 @@ const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
         "Bytes of events that the shards have not taken yet.";
 };
 
-/// The figures of recoverable rooms, with what [`held`] gives.
+/// Adds the history metrics to `page`, using the result of [`history_usage`].
 pub(super) fn write_metrics(node: &Node, (entries, bytes): (usize, u64), page: &mut MetricsPage) {
     let counts = node.recovery.history().stats();
     metrics::write_metrics(&counts, &HISTORY_METRICS, page);
@@ -147,8 +148,8 @@ pub(super) fn write_metrics(node: &Node, (entries, bytes): (usize, u64), page: &
     );
 }
 
-/// Events that can be replayed of the slots that this node owns, and the memory that its copies of
-/// all slots take: what `Desk::memory` bounds.
+/// Returns the number of replayable events in the slots that this node owns, and the memory used by
+/// its replicas of all slots, which `recovery.memory` limits.
 pub(super) async fn history_usage(node: &Node) -> (usize, u64) {
     let slots = node.recovery.history().status().await;
     let owned = slots.iter().filter_map(|slot| slot.owned.as_ref());

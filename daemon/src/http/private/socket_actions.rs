@@ -1,4 +1,4 @@
-//! Acts of operators on sockets: out of the node, into rooms, out of rooms.
+//! API routes that disconnect sockets, or make them join or leave rooms.
 
 use serde_json::json;
 
@@ -36,7 +36,7 @@ pub(super) async fn disconnect_user(api: &Api, user: &str, body: &[u8]) -> ApiRe
     apply(api, Target::user(user), parse_disconnect(body)?).await
 }
 
-/// Puts sockets into a room.
+/// Adds the selected sockets to a room.
 pub(super) async fn join(api: &Api, room: &str, body: &[u8]) -> ApiResult {
     RoomName::check(room).map_err(|error| ApiError::invalid_params(error.to_string()))?;
     apply(
@@ -47,7 +47,7 @@ pub(super) async fn join(api: &Api, room: &str, body: &[u8]) -> ApiResult {
     .await
 }
 
-/// Takes sockets out of a room.
+/// Removes the selected sockets from a room.
 pub(super) async fn leave(api: &Api, room: &str, body: &[u8]) -> ApiResult {
     apply(
         api,

@@ -1,4 +1,4 @@
-//! How the node is, for people and for Prometheus.
+//! Detailed health and Prometheus metrics of the node.
 
 use std::sync::{
     Arc,
@@ -25,7 +25,7 @@ use crate::{
     shard::command::{ConnectOutcome, ShardMetrics},
 };
 
-/// A figure that each shard keeps.
+/// Metrics reported for each shard.
 const SHARD_METRICS: [MetricDef<ShardMetrics, u64>; 12] = metric_defs! {
     "streams" = |it| it.streams.load(Relaxed) as u64, "Open TCP connections of HTTP.";
     "connections" = |it| it.connections.load(Relaxed) as u64, "Engine.IO connections.";
@@ -45,19 +45,19 @@ const SHARD_METRICS: [MetricDef<ShardMetrics, u64>; 12] = metric_defs! {
         "Events that were too many to be shown in Socket.IO's Admin UI.";
 };
 
-/// What the API counts itself.
+/// Counters of the private API.
 #[derive(Debug, Default)]
 pub(super) struct ApiMetrics {
-    /// Answered requests by the first digit of their status.
+    /// Number of responses, indexed by the first digit of their status.
     requests: [AtomicU64; 6],
-    /// Emits that were taken in.
+    /// Number of accepted emits.
     emits_accepted: AtomicU64,
-    /// Emits that were refused or failed.
+    /// Number of emits that were rejected or failed.
     emits_rejected: AtomicU64,
 }
 
 impl ApiMetrics {
-    /// A request was answered.
+    /// Counts a response.
     pub(super) fn record_response(&self, status: StatusCode) {
         let class = usize::from(status.as_u16() / 100);
         if let Some(count) = self.requests.get(class) {
@@ -65,7 +65,7 @@ impl ApiMetrics {
         }
     }
 
-    /// An emit came to its end.
+    /// Counts the result of an emit.
     pub(super) fn record_emit(&self, outcome: &ApiResult) {
         let count = if outcome.is_ok() {
             &self.emits_accepted
@@ -75,12 +75,12 @@ impl ApiMetrics {
         count.fetch_add(1, Relaxed);
     }
 
-    /// Answered requests by the first digit of their status.
+    /// Returns the number of responses, indexed by the first digit of their status.
     pub(super) fn requests(&self) -> [u64; 6] {
         self.requests.each_ref().map(|count| count.load(Relaxed))
     }
 
-    /// Emits that were refused or failed.
+    /// Returns the number of emits that were rejected or failed.
     pub(super) fn emits_rejected(&self) -> u64 {
         self.emits_rejected.load(Relaxed)
     }
@@ -100,7 +100,7 @@ impl ApiMetrics {
     }
 }
 
-/// Everything about the node.
+/// Responds with the detailed health report, using status 503 unless the node is ok or degraded.
 pub(super) async fn get_detailed(api: &Api) -> ApiResult {
     let (view, status) = detailed_json(api).await;
     let code = match status {
@@ -110,7 +110,7 @@ pub(super) async fn get_detailed(api: &Api) -> ApiResult {
     Ok(JsonResponse::with_status(code, &view))
 }
 
-/// Everything about the node, and how it is in one word.
+/// Returns the detailed health report as JSON, and the overall status.
 pub(in crate::http) async fn detailed_json(api: &Api) -> (Value, health::Status) {
     let node = &api.node;
     let health::Report { status, reasons } = health::report(node);
@@ -148,7 +148,7 @@ pub(in crate::http) async fn detailed_json(api: &Api) -> (Value, health::Status)
     (body, status)
 }
 
-/// The node's figures for Prometheus.
+/// Renders all metrics in the Prometheus text format.
 pub(super) async fn get_metrics(api: &Arc<Api>) -> JsonResponse {
     let usage = super::slots::history_usage(&api.node).await;
     let cluster = match api.node.relay().cluster() {
@@ -175,7 +175,7 @@ pub(super) async fn get_metrics(api: &Arc<Api>) -> JsonResponse {
     JsonResponse::new(StatusCode::OK, text.await)
 }
 
-/// What each shard has and does.
+/// Adds the per-shard metrics to `page`.
 fn write_shard_metrics(node: &Node, page: &mut MetricsPage) {
     let shards = || node.shards.iter().enumerate();
     for (name, help, value) in SHARD_METRICS {
@@ -190,7 +190,7 @@ fn write_shard_metrics(node: &Node, page: &mut MetricsPage) {
     page.family("mailbox_commands", help, ["shard"], waiting);
 }
 
-/// How clients came and went, and what held them back.
+/// Adds the counters of connects, disconnects and rate limit hits to `page`.
 fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
     let sum = |count: &dyn Fn(&ShardMetrics) -> u64| -> f64 {
         let counts = node.shards.iter().map(|shard| count(&shard.metrics));
@@ -211,7 +211,7 @@ fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
     page.family("limited_total", help, ["limit"], limits);
 }
 
-/// Emits, and the node as a whole.
+/// Adds the emit metrics and node-wide gauges to `page`.
 fn write_node_metrics(node: &Node, page: &mut MetricsPage) {
     let emits = node.hub().emits.load(Relaxed);
     let help = "Emits accepted by this node, without those of peers.";
@@ -265,7 +265,7 @@ fn shard_json(load: &ShardMetrics) -> Value {
     Value::Object(fields.collect())
 }
 
-/// `outbox_bytes` → `outboxBytes`.
+/// Converts snake case to camel case: `outbox_bytes` becomes `outboxBytes`.
 pub(super) fn camel_case(name: &str) -> String {
     let mut words = name.split('_');
     let mut camel_case = words.next().unwrap_or_default().to_owned();
@@ -285,9 +285,9 @@ pub(super) fn storage_json(health: &Health) -> Value {
     }
 }
 
-/// Files that the process has open and may have open.
+/// Returns the number of open file descriptors, and the process's limit.
 async fn open_files() -> Value {
-    // procfs is no disk, but it takes locks that a busy process holds.
+    // procfs does no disk I/O, but can block on locks that a busy process holds.
     let counted = tokio::task::spawn_blocking(|| {
         std::fs::read_dir("/proc/self/fd")
             .map(|files| files.count())

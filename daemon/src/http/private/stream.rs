@@ -1,9 +1,8 @@
-//! `POST /api/v1/emit/stream`: emits as lines of JSON, answered line by line, for as long as the
-//! caller likes.
+//! `POST /api/v1/emit/stream`: a long-lived stream of NDJSON emits, with one result line for each.
 //!
-//! Lines are taken in one after the other, which gives them their order, and answered in that
-//! order; several are under way at once, so that they share flushes to the disk. A caller that does
-//! not read its answers is not read from.
+//! Lines are started in order and their results are written in the same order. Several are in
+//! flight at once, so that they share disk flushes. A caller that does not read its results gets
+//! backpressure: no more lines are read from it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,30 +23,30 @@ use super::{
 };
 use crate::{app::keys::Scope, handler::BoxFuture, hub::order::EmitOrder};
 
-/// Lines that were taken in and are not answered. When there are so many, no more are read.
+/// Maximum number of lines in flight. Reading pauses at this limit.
 const MAX_IN_FLIGHT_LINES: usize = 256;
 
-/// Pieces of the answer that wait for the connection. When it is full, answers wait.
+/// Maximum number of response chunks buffered for the connection.
 pub(super) const MAX_BUFFERED_CHUNKS: usize = 4;
 
-/// Bytes after which answers are handed on rather than gathered.
+/// Size at which a chunk of results is sent rather than extended.
 const MAX_CHUNK_BYTES: usize = 64 << 10;
 
-/// How soon a stream ends after its key was revoked.
+/// Interval at which a stream's API key is rechecked, so that revoking it ends the stream.
 const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What happens next in a stream.
+/// The next event in a stream's main loop.
 enum StreamEvent {
     Completed(ApiResult),
     Line(Line),
-    /// The caller has said everything, or is gone.
+    /// The request body has ended, or the caller has disconnected.
     Eof,
-    /// It is time to look whether the key still holds.
+    /// The API key is due to be rechecked.
     RecheckKey,
     Draining,
 }
 
-/// Serves one stream to its end.
+/// Serves one emit stream until it ends.
 pub(super) async fn run<B>(
     api: Arc<Api>,
     headers: HeaderMap,
@@ -72,8 +71,8 @@ pub(super) async fn run<B>(
                     .await
                     .is_err()
                 {
-                    // Nobody reads on. What was taken in takes place, and is remembered, all the
-                    // same.
+                    // The caller has stopped reading. Still complete the accepted emits, so that
+                    // they take effect and enter the idempotency cache.
                     while in_flight.next().await.is_some() {}
                     return;
                 }
@@ -114,14 +113,14 @@ where
     B: Body<Data = Bytes> + Unpin,
 {
     let has_capacity = in_flight.len() < MAX_IN_FLIGHT_LINES;
-    // What has been read is taken in first, so that its answers leave together.
+    // Start buffered lines first, so that their results go out together.
     if is_open
         && has_capacity
         && let Some(line) = lines.next_buffered()
     {
         return StreamEvent::Line(line);
     }
-    // All of them are cancel-safe.
+    // All branches are cancel-safe.
     tokio::select! {
         biased;
         Some(outcome) = in_flight.next() => StreamEvent::Completed(outcome),
@@ -139,7 +138,7 @@ fn ready_error(error: ApiError) -> BoxFuture<ApiResult> {
     Box::pin(std::future::ready(Err(error)))
 }
 
-/// An answer, and those after it that are there already.
+/// Encodes `first`, and any following results that are already available, as one chunk.
 fn encode_ready_results(
     first: ApiResult,
     in_flight: &mut FuturesOrdered<BoxFuture<ApiResult>>,

@@ -1,7 +1,7 @@
-//! What programs that take orders to brokers say of themselves, for the admin page. It is kept as it was said.
+//! Status reports from traders, stored verbatim for the admin page, and commands for those traders.
 //!
-//! The node cannot reach them. What an admin wants of one is in the answer to its next report, until it says that
-//! it has heard of it.
+//! The node cannot connect to a trader. An admin's command is included in the response to each of
+//! the trader's reports until the trader acknowledges it.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
@@ -11,28 +11,29 @@ use super::{Api, emit::ApiResult, error::ApiError, fields::Fields, response::Jso
 use crate::clock::now_ms;
 use crate::locks::lock;
 
-/// How many there may be, and the bytes of a report.
+/// Maximum number of traders, and maximum size of a report in bytes.
 const TRADER_LIMITS: (usize, usize) = (16, 256 * 1024);
-/// Whoever is silent for so long has left.
+/// Time without a report after which a trader is considered gone.
 const REPORT_TTL_MS: u64 = 3_600_000;
-/// What an admin wants is forgotten after so long: nobody expects it any more.
+/// Time after which an undelivered command is dropped, since the admin no longer expects it to run.
 const COMMAND_TTL_MS: u64 = 30_000;
-/// What may wait for one.
+/// Maximum number of pending commands per trader.
 const MAX_PENDING_COMMANDS: usize = 200;
 
-/// What is known of each, by its name.
+/// Latest report and pending commands of each trader, by name.
 #[derive(Debug, Default)]
 pub(super) struct TraderRegistry(Mutex<BTreeMap<String, TraderState>>);
 
 #[derive(Debug, Default)]
 struct TraderState {
-    /// When its last report came.
+    /// Time of the latest report.
     reported_at_ms: u64,
     report: Value,
     commands: Vec<FlattenCommand>,
 }
 
-/// An account that an admin wants to be left.
+/// An admin's request to cancel an account's orders and, unless `cancel_only` is set, close its
+/// positions.
 #[derive(Debug)]
 struct FlattenCommand {
     id: String,
@@ -42,7 +43,8 @@ struct FlattenCommand {
 }
 
 impl TraderRegistry {
-    /// Takes a report in; gives what is wanted of its program, or none if there is no room for it.
+    /// Stores a report and returns the trader's pending commands. Returns `None` if too many
+    /// traders are registered.
     fn record_report(&self, name: &str, report: Value, now: u64) -> Option<Vec<Value>> {
         let mut all = lock(&self.0);
         all.retain(|_, it| now.saturating_sub(it.reported_at_ms) < REPORT_TTL_MS);
@@ -63,7 +65,7 @@ impl TraderRegistry {
         Some(commands.collect())
     }
 
-    /// Has a program asked to leave an account; gives the name of that wish.
+    /// Queues a flatten command for a trader, and returns the command's id.
     fn request_flatten(
         &self,
         name: &str,
@@ -104,13 +106,13 @@ impl TraderRegistry {
             .collect()
     }
 
-    /// How many there are.
+    /// Returns the number of traders that have reported recently.
     pub(super) fn count(&self) -> usize {
         self.reports(now_ms()).len()
     }
 }
 
-/// Takes a report in.
+/// Accepts a trader's report, and responds with its pending commands.
 pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
     if body.len() > TRADER_LIMITS.1 {
         let message = format!("a report may have {} bytes", TRADER_LIMITS.1);
@@ -132,7 +134,7 @@ pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
     }
 }
 
-/// Wants all orders of an account canceled, and its positions closed.
+/// Asks a trader to cancel all orders of an account and close its positions.
 pub(super) fn post_flatten(api: &Api, name: &str, body: &[u8]) -> ApiResult {
     let fields = Fields::parse(body, &["account", "cancelOnly"])?;
     let (account, cancel_only) = (
@@ -145,7 +147,7 @@ pub(super) fn post_flatten(api: &Api, name: &str, body: &[u8]) -> ApiResult {
     Ok(JsonResponse::accepted(&json!({ "id": id })))
 }
 
-/// Shows all reports.
+/// Responds with the latest report of each trader.
 pub(super) fn list(api: &Api) -> ApiResult {
     let reports = api.traders.reports(now_ms());
     Ok(JsonResponse::ok(&json!({ "executors": reports })))

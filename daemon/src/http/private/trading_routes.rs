@@ -1,4 +1,5 @@
-//! Emits of the trading profile: the path says what and where, the body is the event's argument.
+//! Emit routes of the trading profile. The path determines the event and room, and the body is the
+//! event's argument.
 
 use std::sync::Arc;
 
@@ -17,16 +18,16 @@ use crate::{
     event::{EmitRequest, Event},
 };
 
-/// The name of an instrument.
+/// Channel parameter and JSON field that hold an instrument's symbol.
 const SYMBOL_PARAM: &str = "symbol";
 
-/// The channel of quotes.
+/// Channel on which quotes are published.
 const WATCHLIST_CHANNEL: &str = "watchlist";
 
-/// The event that carries a quote.
+/// Name of the event that carries a quote.
 const QUOTE_EVENT: &str = "watchlist:quote";
 
-/// Answers a call at its own route. It may carry an idempotency key.
+/// Handles a request to a trading route. `id` is its idempotency key, if any.
 pub(super) async fn handle(
     api: &Arc<Api>,
     operation: Operation,
@@ -39,7 +40,7 @@ pub(super) async fn handle(
     emit::execute(api, command).await
 }
 
-/// A call that stands among emits: its path, and its body.
+/// Parses a request to a trading route that is embedded in an emit as `path` and `data`.
 pub(super) fn parse_by_path(api: &Api, path: &str, body: &[u8]) -> Result<EmitCommand, ApiError> {
     let (route, params) = routes::find("POST", path)?;
     parse_command(api, route.operation, &params, body)
@@ -65,7 +66,7 @@ fn parse_command(
     }
 }
 
-/// An event for the rooms of one of a user's channels.
+/// Builds an emit to a user's own room in `channel`.
 fn user_emit(
     api: &Api,
     channel: &str,
@@ -83,7 +84,7 @@ fn user_emit(
     Ok(build_command(&found.namespace, room, event, argument))
 }
 
-/// A quote for one user, or for all who watch the symbol.
+/// Builds a quote emit for one user, or for all subscribers of the symbol.
 fn quote_emit(
     api: &Api,
     user: Option<&str>,
@@ -130,7 +131,7 @@ fn parse_argument(body: &[u8]) -> Result<Box<RawValue>, ApiError> {
     serde_json::from_str(text).map_err(|error| fields::invalid_json(&error))
 }
 
-/// A quote with its symbol first; one that it brought gives way.
+/// Inserts `symbol` as the first field of a quote, replacing any existing one.
 fn with_symbol(body: &[u8], symbol: &str) -> Result<Box<RawValue>, ApiError> {
     let fields = Fields::parse_any(body)?;
     let text = |text: &str| serde_json::to_string(text).expect("texts are JSON");

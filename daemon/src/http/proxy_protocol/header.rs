@@ -1,71 +1,73 @@
-//! PURE: the header's bytes.
+//! PURE: parser for PROXY protocol headers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// What version 2 begins with.
+/// First bytes of a version 2 header.
 pub(super) const V2_SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Bytes of the longest line of version 1.
+/// Maximum length of a version 1 header.
 pub(super) const V1_MAX_LEN: usize = 107;
 
-/// Bytes of version 2 up to the number of those that follow.
+/// Length of the fixed part of a version 2 header, which ends with the length of the rest.
 const V2_FIXED_LEN: usize = 16;
 
-/// What version 1 begins with.
+/// First bytes of a version 1 header.
 const V1_PREFIX: &[u8] = b"PROXY ";
 
-/// What a line of version 1 ends with.
+/// Terminator of a version 1 header.
 const CRLF: &[u8] = b"\r\n";
 
-/// Bytes of the shortest line.
+/// Minimum length of a version 1 header.
 const V1_MIN_LEN: usize = b"PROXY UNKNOWN\r\n".len();
 
-/// An addition to version 2: the checksum of the whole header, CRC32c.
+/// Version 2 TLV type: CRC32c checksum of the whole header.
 const TLV_CRC32C: u8 = 0x03;
 
-/// An addition to version 2: how the client spoke TLS to the proxy.
+/// Version 2 TLV type: details of the client's TLS connection to the proxy.
 const TLV_SSL: u8 = 0x20;
 
-/// In the first byte of that: it did speak TLS.
+/// Flag in the first byte of `TLV_SSL` that is set if the client used TLS.
 const CLIENT_SSL_FLAG: u8 = 0x01;
 
-/// What a header says.
+/// A parsed PROXY protocol header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProxyHeader {
-    /// The client's address. None if the proxy speaks for itself, or does not know it, or it is not of IP.
+    /// The client's address. `None` for the proxy's own connections, and for unknown or non-IP
+    /// clients.
     pub(super) client: Option<SocketAddr>,
-    /// Whether the client spoke TLS to the proxy.
+    /// Whether the client used TLS to reach the proxy.
     pub(super) secure: bool,
 }
 
-/// What is wrong with a header.
+/// Error from parsing a PROXY protocol header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeaderError {
-    /// The connection begins with something else.
+    /// The connection does not start with a header.
     #[error("it sent no such header")]
     Missing,
-    /// It is against the protocol.
+    /// The header violates the protocol.
     #[error("its header was not understood")]
     Malformed,
-    /// Its checksum is wrong.
+    /// The header's checksum does not match.
     #[error("its header's checksum was wrong")]
     Checksum,
 }
 
-/// Whether a header may begin so.
+/// Returns whether `bytes` could be the start of a header.
 pub(super) fn is_valid_prefix(bytes: &[u8]) -> bool {
     let begins = |with: &[u8]| bytes.iter().zip(with).all(|(one, other)| one == other);
     begins(&V2_SIGNATURE) || begins(V1_PREFIX)
 }
 
-/// How many bytes at least follow in a header that begins so; none if it is whole.
+/// Returns the minimum number of bytes still needed to complete the header in `head`, or 0 if it is
+/// complete.
 pub(super) fn bytes_needed(head: &[u8]) -> Result<usize, HeaderError> {
     if !is_valid_prefix(head) {
         return Err(HeaderError::Missing);
     }
     let len = head.len();
     match head.first() {
-        // Both versions have more, but what is neither may have no more.
+        // Read a single byte first, since a connection without a header may not send more.
         None => return Ok(1),
         Some(b'P') => {}
         Some(_) => {
@@ -76,7 +78,8 @@ pub(super) fn bytes_needed(head: &[u8]) -> Result<usize, HeaderError> {
             return Ok(total.saturating_sub(len));
         }
     }
-    // What follows the end of a line is the client's.
+    // Bytes after the line's end belong to the client, so never ask for more than the line can
+    // still contain.
     let more = match head {
         _ if len < V1_MIN_LEN => V1_MIN_LEN - len,
         _ if head.ends_with(CRLF) => 0,
@@ -88,7 +91,7 @@ pub(super) fn bytes_needed(head: &[u8]) -> Result<usize, HeaderError> {
         .ok_or(HeaderError::Malformed)
 }
 
-/// What a whole header says.
+/// Parses a complete header.
 pub(super) fn parse(head: &[u8]) -> Result<ProxyHeader, HeaderError> {
     match head.split_at_checked(V2_FIXED_LEN) {
         Some((fixed, rest)) if fixed.starts_with(&V2_SIGNATURE) => parse_v2(head, fixed, rest),
@@ -96,10 +99,10 @@ pub(super) fn parse(head: &[u8]) -> Result<ProxyHeader, HeaderError> {
     }
 }
 
-/// Version 1.
+/// Parses a version 1 (text) header.
 fn parse_v1(head: &[u8]) -> Option<ProxyHeader> {
     let text = head.strip_prefix(V1_PREFIX)?.strip_suffix(CRLF)?;
-    // Whatever follows that word is to be ignored.
+    // The rest of the line after UNKNOWN must be ignored.
     if text == b"UNKNOWN" || text.starts_with(b"UNKNOWN ") {
         return Some(ProxyHeader::default());
     }
@@ -114,7 +117,7 @@ fn parse_v1(head: &[u8]) -> Option<ProxyHeader> {
             _ => None,
         }
     };
-    // Neither a sign nor a zero may stand in front.
+    // Signs and leading zeros are not allowed.
     let number = |text: &str| {
         let port: u16 = text.parse().ok()?;
         (port.to_string() == text).then_some(port)
@@ -128,11 +131,11 @@ fn parse_v1(head: &[u8]) -> Option<ProxyHeader> {
     })
 }
 
-/// Version 2.
+/// Parses a version 2 (binary) header.
 fn parse_v2(head: &[u8], fixed: &[u8], rest: &[u8]) -> Result<ProxyHeader, HeaderError> {
     match fixed[12] {
         0x21 => {}
-        // The proxy speaks for itself; all else is to be ignored.
+        // The LOCAL command: this is the proxy's own connection, and the rest must be ignored.
         0x20 => return Ok(ProxyHeader::default()),
         _ => return Err(HeaderError::Malformed),
     }
@@ -146,7 +149,7 @@ fn parse_v2(head: &[u8], fixed: &[u8], rest: &[u8]) -> Result<ProxyHeader, Heade
     };
     let client = match (transport, rest.get(..length)) {
         (3.., _) => return Err(HeaderError::Malformed),
-        // Unspecified: whatever stands there is to be ignored.
+        // The transport is unspecified, so the addresses must be ignored.
         (0, _) => None,
         (_, None) => return Err(HeaderError::Malformed),
         (_, Some(addresses)) => source_address(addresses),
@@ -172,7 +175,8 @@ fn parse_v2(head: &[u8], fixed: &[u8], rest: &[u8]) -> Result<ProxyHeader, Heade
     Ok(parsed)
 }
 
-/// The client in a block of addresses, by its length: both addresses, then both ports.
+/// Extracts the client's address from a block of both addresses followed by both ports. The block's
+/// length gives the family.
 fn source_address(addresses: &[u8]) -> Option<SocketAddr> {
     let port = |at: usize| u16::from_be_bytes([addresses[at], addresses[at + 1]]);
     match addresses.len() {
@@ -184,14 +188,15 @@ fn source_address(addresses: &[u8]) -> Option<SocketAddr> {
     }
 }
 
-/// The first addition: its kind and its value.
+/// Returns the type and value of the first TLV in `bytes`.
 fn next_tlv(bytes: &[u8]) -> Option<(u8, &[u8])> {
     let (&[kind, high, low], rest) = bytes.split_first_chunk()?;
     let length = usize::from(u16::from_be_bytes([high, low]));
     Some((kind, rest.get(..length)?))
 }
 
-/// CRC32c (RFC 4960, Appendix B) of a header, the checksum itself, which stands at `at`, taken for zeros.
+/// Computes the CRC32c (RFC 4960, Appendix B) of a header, treating the checksum field at offset
+/// `at` as zeros.
 fn checksum(head: &[u8], at: usize) -> u32 {
     let bytes = head.iter().enumerate();
     let bytes = bytes.map(|(n, byte)| if (at..at + 4).contains(&n) { 0 } else { *byte });
@@ -200,7 +205,7 @@ fn checksum(head: &[u8], at: usize) -> u32 {
     })
 }
 
-/// What each byte does to a CRC32c.
+/// Lookup table for computing CRC32c one byte at a time.
 static CRC32C_TABLE: [u32; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;
@@ -226,7 +231,7 @@ mod tests {
     const CLIENT: &str = "192.0.2.7:49152";
     const V4: &[u8] = &[192, 0, 2, 7, 10, 0, 0, 1, 0xc0, 0, 0, 80];
 
-    /// Version 2, as section 2.2 of the specification has it.
+    /// Builds a version 2 header as in section 2.2 of the specification.
     fn v2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = (rest.len() as u16).to_be_bytes();
         let fixed = [0x20 | command, family, length[0], length[1]];
@@ -238,7 +243,8 @@ mod tests {
         [&[kind, length[0], length[1]][..], value].concat()
     }
 
-    /// Reads a header as it arrives, with more behind it; gives also how many bytes were taken.
+    /// Reads a header incrementally from the start of `stream`. Also returns the number of bytes
+    /// consumed.
     fn read(stream: &[u8]) -> Result<(ProxyHeader, usize), HeaderError> {
         let mut consumed = 0;
         loop {
@@ -321,7 +327,7 @@ mod tests {
             (v2(1, 0x00, &[]), NO_CLIENT),
             (v2(1, 0x00, &[1; 30]), NO_CLIENT),
             (v2(1, 0x10, &[3; 5]), NO_CLIENT),
-            // The proxy speaks for itself, whatever else it says.
+            // With the LOCAL command, the rest of the header is ignored.
             (v2(0, 0x00, &[]), NO_CLIENT),
             (v2(0, 0x11, &[]), NO_CLIENT),
             (v2(0, 0x11, V4), NO_CLIENT),
@@ -338,7 +344,7 @@ mod tests {
 
     #[test]
     fn ssl_tlv_marks_client_as_secure() {
-        // As HAProxy writes it for send-proxy-v2-ssl, which has it also where there was no TLS.
+        // HAProxy's `send-proxy-v2-ssl` writes this TLV even if the client did not use TLS.
         let tls = |client: u8| {
             tlv(
                 TLV_SSL,
@@ -361,7 +367,7 @@ mod tests {
 
     #[test]
     fn verifies_crc32c_checksum() {
-        // The check value of CRC32c, and four bytes that count as zeros.
+        // The standard CRC32c check value, then a test that the checksum field counts as zeros.
         assert_eq!(checksum(b"123456789", 9), 0xe306_9283);
         assert_eq!(checksum(b"12\0\0\0\09", 2), checksum(b"12abcd9", 2));
         let rest = [V4, &tlv(TLV_CRC32C, &[0; 4]), &tlv(0x04, b"more")].concat();
@@ -398,7 +404,7 @@ mod tests {
             bytes in proptest::collection::vec(any::<u8>(), 0..300),
         ) {
             let start: &[u8] = [&b""[..], V1_PREFIX, &V2_SIGNATURE][version as usize];
-            // Enough for whatever length they say.
+            // Pad enough to cover any declared length.
             let stream = [start, &bytes, &vec![b'x'; 70_000]].concat();
             if let Ok((_, consumed)) = read(&stream) {
                 prop_assert!(consumed <= V2_FIXED_LEN + 0xffff);

@@ -1,4 +1,4 @@
-//! What a proxy may say costs little, whatever it is.
+//! Checks that parsing any PROXY protocol header uses bounded memory.
 
 use proptest::prelude::{Just, prop_oneof, proptest};
 use tidings_bounds::{assert_memory_bound, mutated};
@@ -7,7 +7,7 @@ use super::header::{bytes_needed, parse};
 
 const V1_HEADER: &[u8] = b"PROXY TCP6 2001:db8::1 ::1 49152 80\r\nGET / HTTP/1.1\r\n";
 
-/// An address, then a field of each kind that proxies add.
+/// A version 2 header with an address, followed by typical TLVs.
 const V2_HEADER: &[u8] =
     b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x1a\xc0\0\x02\x07\x0a\0\0\x01\xc0\0\0\x50\
     \x02\0\x01a\x20\0\x07\x01\0\0\0\0\0\0";
@@ -18,7 +18,7 @@ proptest! {
         bytes in mutated(prop_oneof![Just(V1_HEADER.to_vec()), Just(V2_HEADER.to_vec())]),
     ) {
         assert_memory_bound(20, &bytes, || {
-            // As it is taken off a stream.
+            // Read incrementally, as from a stream.
             let mut consumed = 0;
             while let Ok(more @ 1..) = bytes_needed(&bytes[..consumed]) {
                 if consumed + more > bytes.len() {

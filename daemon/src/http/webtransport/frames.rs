@@ -1,27 +1,29 @@
-//! PURE: the frames of Engine.IO over WebTransport, made into those of a WebSocket and back. Both begin with a length
-//! of the same form; `engine.io-parser` 5.2 (`createPacketDecoderStream`) says what a client reads and sends.
+//! PURE: converts between Engine.IO's WebTransport framing and WebSocket frames. Both encode the
+//! payload length in the same way. The client side is `createPacketDecoderStream` in
+//! `engine.io-parser` 5.2.
 
 use serde::Deserialize;
 
-/// Of a WebSocket: a whole message, of text or of bytes, or the last.
+/// First byte of an unfragmented WebSocket text, binary or close frame.
 const WS_TEXT: u8 = 0x81;
 const WS_BINARY: u8 = 0x82;
 const WS_CLOSE: u8 = 0x88;
-/// Clients of a WebSocket mask what they send, here with zeros.
+/// WebSocket clients must mask their frames. A mask of zeros leaves the payload unchanged.
 const WS_MASK_BIT: u8 = 0x80;
 const ZERO_MASK: [u8; 4] = [0; 4];
-/// Of Engine.IO: a packet of bytes.
+/// Flag in the first byte of a WebTransport packet that marks it as binary.
 const BINARY_FLAG: u8 = 0x80;
 
-/// Bytes in a client's first packet at most: it names a connection, or nothing.
+/// Maximum size of a client's first packet, which holds at most a `sid`.
 const MAX_OPEN_PACKET_BYTES: u64 = 1024;
 
-/// What a client sends is not Engine.IO.
+/// Error for client data that is not valid Engine.IO framing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is not what Engine.IO speaks")]
 pub(super) struct MalformedPacket;
 
-/// A length that begins with these seven bits, and how many of `more` belong to it; nothing before they are there.
+/// Decodes a length from the low seven bits of `first` and the bytes in `more`. Returns it with the
+/// number of bytes used from `more`, or `None` if they have not all arrived.
 fn parse_length(first: u8, more: &[u8]) -> Option<(u64, usize)> {
     match first & 0x7f {
         126 => Some((u16::from_be_bytes(*more.first_chunk()?).into(), 2)),
@@ -30,15 +32,15 @@ fn parse_length(first: u8, more: &[u8]) -> Option<(u64, usize)> {
     }
 }
 
-/// What a client asks for first.
+/// The first packet that a WebTransport client sends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct OpenPacket {
-    /// The connection that is to change over to this transport; none if it is new.
+    /// The connection to upgrade, or `None` for a new connection.
     pub(super) sid: Option<String>,
 }
 
 impl OpenPacket {
-    /// Reads a client's first packet, and says how long it was; nothing before it is whole.
+    /// Parses the open packet and returns it with its length, or `None` if it is incomplete.
     pub(super) fn parse(bytes: &[u8]) -> Result<Option<(Self, usize)>, MalformedPacket> {
         let Some((first, rest)) = bytes.split_first() else {
             return Ok(None);
@@ -60,17 +62,17 @@ impl OpenPacket {
     }
 }
 
-/// Packets of a client on their way into a WebSocket.
+/// Converts a client's WebTransport packets to WebSocket frames, incrementally.
 #[derive(Debug, Default)]
 pub(super) struct InboundTranscoder {
-    /// What has come of a frame's head.
+    /// Bytes of the current header received so far.
     head: Vec<u8>,
-    /// Bytes of the packet that have yet to come.
+    /// Payload bytes remaining in the current packet.
     remaining: u64,
 }
 
 impl InboundTranscoder {
-    /// Takes what has come, and adds to what goes on.
+    /// Converts the next input bytes and appends the result to `out`.
     pub(super) fn push(
         &mut self,
         mut bytes: &[u8],
@@ -104,17 +106,18 @@ impl InboundTranscoder {
     }
 }
 
-/// Messages of a WebSocket on their way to a client.
+/// Converts the shard's WebSocket frames to WebTransport packets, incrementally.
 #[derive(Debug, Default)]
 pub(super) struct OutboundTranscoder {
     head: Vec<u8>,
     remaining: u64,
-    /// What the last frame says, once it has begun: a code of two bytes, and why.
+    /// Payload of the close frame, once it has started: a two-byte code followed by the reason.
     close_payload: Option<Vec<u8>>,
 }
 
 impl OutboundTranscoder {
-    /// Takes what has come, and adds to what goes on. What follows the last frame is nothing.
+    /// Converts the next input bytes and appends the result to `out`. Ignores input after the close
+    /// frame.
     pub(super) fn push(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
         loop {
             let payload = take_payload(&mut self.remaining, &mut bytes);
@@ -146,14 +149,14 @@ impl OutboundTranscoder {
         }
     }
 
-    /// Whether the last frame is there.
+    /// Returns whether a complete close frame has been received.
     pub(super) fn is_closed(&self) -> bool {
         self.close_payload.is_some() && self.remaining == 0
     }
 
-    /// With which code it ended, and why.
+    /// Returns the close code and reason.
     pub(super) fn close_status(&self) -> (u16, &[u8]) {
-        /// RFC 6455, 7.4.1: it ended without a word.
+        /// Code for a connection that ended without a close frame (RFC 6455, section 7.4.1).
         const ABNORMAL_CLOSURE: u16 = 1006;
         let close_payload = self.close_payload.as_deref().unwrap_or_default();
         match close_payload.split_first_chunk() {
@@ -163,7 +166,7 @@ impl OutboundTranscoder {
     }
 }
 
-/// Takes what belongs to a payload of which so many bytes are left.
+/// Splits up to `remaining` payload bytes off the front of `bytes`, and updates both.
 fn take_payload<'b>(remaining: &mut u64, bytes: &mut &'b [u8]) -> &'b [u8] {
     let len = bytes
         .len()
@@ -181,7 +184,7 @@ mod tests {
 
     use super::*;
 
-    /// A packet as `createPacketEncoderStream` writes it.
+    /// Encodes a packet as `createPacketEncoderStream` does.
     fn packet(is_binary: bool, payload: &[u8]) -> Vec<u8> {
         let flag = if is_binary { 0x80 } else { 0 };
         let mut packet = match payload.len() {
@@ -193,7 +196,7 @@ mod tests {
         packet
     }
 
-    /// Gives bytes in pieces of this length.
+    /// Calls `take` with successive chunks of `len` bytes.
     fn for_each_chunk(bytes: &[u8], len: usize, mut take: impl FnMut(&[u8])) {
         bytes.chunks(len).for_each(&mut take);
     }
@@ -258,7 +261,7 @@ mod tests {
                 .collect();
             let (mut inbound, mut masked) = (InboundTranscoder::default(), Vec::new());
             for_each_chunk(&sent, len, |chunk| inbound.push(chunk, &mut masked).unwrap());
-            // A server's own frames have no mask.
+            // Unmask the frames, since a server's frames have no mask.
             let mut plain = Vec::new();
             let mut rest = &masked[..];
             while let [kind, first, more @ ..] = rest {

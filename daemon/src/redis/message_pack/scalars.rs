@@ -1,5 +1,5 @@
-//! PURE: what of a message is not for clients: single values, the names of rooms, maps with members that are
-//! known. What is not asked for is passed over, and kept nowhere.
+//! PURE: decoding of a message's metadata: scalars, room names, and maps with known fields. Unknown
+//! values are skipped without being stored.
 
 use std::{fmt, marker::PhantomData};
 
@@ -11,19 +11,19 @@ use serde_json::json;
 
 use super::Extension;
 
-/// Rooms of an event.
+/// Maximum number of rooms in an event.
 const MAX_ROOMS: usize = 100_000;
 
-/// A value that is no list and no map.
+/// A MessagePack value other than a list or map.
 #[derive(Debug, PartialEq)]
 pub(in crate::redis) enum Scalar {
     Text(String),
     Number(String),
     Bool(bool),
     Null,
-    /// What only JavaScript has.
+    /// JavaScript's `undefined`.
     Undefined,
-    /// Something else, which was passed over.
+    /// A value that was skipped, with a description of its type.
     Other(&'static str),
 }
 
@@ -35,7 +35,7 @@ impl Scalar {
         }
     }
 
-    /// As JavaScript names the member of an object.
+    /// Converts the value to an object key, as JavaScript would.
     pub(super) fn into_key<E: Error>(self) -> Result<String, E> {
         match self {
             Self::Text(text) | Self::Number(text) => Ok(text),
@@ -46,11 +46,11 @@ impl Scalar {
         }
     }
 
-    /// As the name of a room.
+    /// Converts the value to a room name.
     fn into_room_name<E: Error>(self) -> Result<String, E> {
         match self {
             Self::Text(text) | Self::Number(text) => Ok(text),
-            // To leave it out could mean everybody.
+            // Skipping an invalid room could turn the emit into a broadcast.
             Self::Other(what) => Err(E::custom(format!("a room is {what}"))),
             other => Err(E::custom(format!("a room is {other:?}"))),
         }
@@ -92,7 +92,7 @@ impl<'de> Deserialize<'de> for Scalar {
                 Ok(Scalar::Text(value.to_owned()))
             }
 
-            /// Before MessagePack told texts from bytes, all were this.
+            /// Old MessagePack encoders use the same type for strings and bytes.
             fn visit_bytes<E>(self, value: &[u8]) -> Result<Scalar, E> {
                 Ok(match std::str::from_utf8(value) {
                     Ok(text) => Scalar::Text(text.to_owned()),
@@ -123,8 +123,8 @@ impl<'de> Deserialize<'de> for Scalar {
     }
 }
 
-/// The names in a list, of which some are numbers. A single one may stand alone, and some emitters write an
-/// empty text for no names.
+/// A list of room names, which may be numbers. Also accepts a single name, and the empty string
+/// that some emitters write for no rooms.
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::redis) struct RoomNames(pub(in crate::redis) Vec<String>);
 
@@ -192,9 +192,10 @@ impl<'de> Deserialize<'de> for RoomNames {
     }
 }
 
-/// A map of which some members are known.
+/// A struct that is filled from the known fields of a map.
 pub(in crate::redis) trait KnownFields: Default {
-    /// Takes the value of a member; false if it is not known, and its value is still there.
+    /// Reads the value of the field `name`. Returns `false`, without consuming the value, if the
+    /// field is unknown.
     fn read_field<'de, A: MapAccess<'de>>(
         &mut self,
         name: &str,
@@ -202,7 +203,8 @@ pub(in crate::redis) trait KnownFields: Default {
     ) -> Result<bool, A::Error>;
 }
 
-/// Such a map; what is no map has no members, as PHP's empty ones, which are lists.
+/// Decodes a map into `T`. Any other value counts as an empty map, since PHP encodes those as
+/// lists.
 pub(in crate::redis) struct LenientMap<T>(pub(in crate::redis) T);
 
 impl<'de, T: KnownFields> Deserialize<'de> for LenientMap<T> {

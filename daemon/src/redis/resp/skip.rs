@@ -1,43 +1,44 @@
-//! PURE: a command that is too long goes past; nothing of it is kept but its name.
+//! PURE: discards an oversized command as it arrives, keeping only its name and size.
 
 use bytes::{Buf, BytesMut};
 
 use super::{ProtocolError, bulk_len, line};
 
-/// A command that went past.
+/// Summary of a discarded command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::redis) struct SkippedCommand {
-    /// Its first word, in capitals, if that came before the length was known.
+    /// Command name in upper case. Empty if the limit was hit before the name was read.
     pub(in crate::redis) name: String,
-    /// Its words, that one among them.
+    /// Number of arguments, including the name.
     pub(in crate::redis) arg_count: usize,
-    /// Its bytes.
+    /// Total size of the command.
     pub(in crate::redis) bytes: usize,
-    /// Whether it was given up because it did not come to its end.
+    /// Whether the command was discarded because it stalled, rather than for its size.
     pub(in crate::redis) timed_out: bool,
 }
 
-/// One on its way.
+/// Progress of discarding one command.
 #[derive(Debug)]
 pub(super) struct Skipper {
-    /// Where it goes on from: what is before that has been looked at.
+    /// Input offset at which skipping starts. Everything before it has been parsed.
     pub(super) start: usize,
-    /// Words that have not begun.
+    /// Number of arguments whose header has not been read yet.
     args_left: usize,
-    /// Bytes of the word that has, if it has not ended.
+    /// Remaining bytes of the current argument, if one is being skipped.
     arg_bytes_left: Option<usize>,
     pub(super) skipped: SkippedCommand,
 }
 
 impl Skipper {
-    /// One of so many words, of which some are still to come from a place on.
+    /// Starts skipping a command of `total_args` arguments, of which `args_left` follow from offset
+    /// `start`.
     pub(super) fn new(
         start: usize,
         name: Option<&[u8]>,
         total_args: usize,
         args_left: usize,
     ) -> Self {
-        /// No command that is known has a longer name.
+        /// No supported command has a longer name.
         const MAX_NAME_BYTES: usize = 40;
         let name = name.map(|name| &name[..name.len().min(MAX_NAME_BYTES)]);
         let name = String::from_utf8_lossy(name.unwrap_or_default()).to_ascii_uppercase();
@@ -55,7 +56,7 @@ impl Skipper {
         }
     }
 
-    /// Drops what is there of it; true at its end.
+    /// Discards the command's bytes from the buffer. Returns `true` once its end is reached.
     pub(super) fn advance(&mut self, bytes: &mut BytesMut) -> Result<bool, ProtocolError> {
         loop {
             if let Some(left) = &mut self.arg_bytes_left {

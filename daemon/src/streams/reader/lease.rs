@@ -1,51 +1,51 @@
-//! A stream that this node reads: until when, and how far it has come.
+//! State of a stream whose lease this node holds.
 
 use super::{LeaseRenewal, LeaseTiming, Millis};
 
-/// What a holder knows of its stream.
+/// Expiry, progress and pending writes of a held lease.
 #[derive(Debug)]
 pub(super) struct HeldLease<T> {
-    /// How often the stream was taken; on this its writes depend.
+    /// Fencing token, on which every renewal is conditional.
     pub(super) fence: i64,
-    /// Until then nobody else has it.
+    /// Time until which no other node can hold the lease.
     pub(super) expires_at: Millis,
-    /// Changes that were accepted since there is the stream.
+    /// Changes accepted since the stream was created.
     pub(super) accepted_count: i64,
-    /// Where to go on.
+    /// Resume token of the last accepted change.
     pub(super) token: Option<T>,
-    /// The token has changed since it was written.
+    /// Whether `token` has changed since it was last written.
     pub(super) is_token_dirty: bool,
-    /// How often changes were missed, as far as no write has said so.
+    /// Gaps that have not been recorded in the lease yet.
     pub(super) unsaved_gaps: i64,
-    /// What the write under way says of that.
+    /// Part of `unsaved_gaps` that the in-flight renewal records.
     pub(super) gaps_in_flight: i64,
-    /// When the write under way was asked for.
+    /// Time at which the in-flight renewal was sent, if there is one.
     pub(super) write_sent_at: Option<Millis>,
-    /// When the last one was.
+    /// Time at which the last successful write was sent.
     pub(super) last_write_at: Millis,
-    /// No write before, as one has failed.
+    /// Earliest time of the next write after a failed one.
     pub(super) retry_at: Millis,
-    /// How the reading of it is.
+    /// State of the change stream.
     pub(super) stream: StreamState,
-    /// The node leaves: what was read is finished, and no more is read.
+    /// Whether the node is shutting down: it finishes in-flight emits but reads no more changes.
     pub(super) is_leaving: bool,
-    /// Whether the last write that was sent releases the stream.
+    /// Whether the last write that was sent releases the lease.
     pub(super) is_releasing: bool,
 }
 
-/// How the reading of a stream is.
+/// State of the lease holder's change stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum StreamState {
-    /// It is read; the number tells this opening from earlier ones.
+    /// The stream is open. The generation distinguishes this opening from earlier ones.
     Open(u64),
-    /// It is opened again then.
+    /// The stream is closed and will be reopened at this time.
     Closed(Millis),
-    /// All was accepted.
+    /// Reading has stopped, and all changes that were read have been accepted.
     Finished,
 }
 
 impl<T: Clone> HeldLease<T> {
-    /// When the next write is due.
+    /// Returns when the next renewal is due.
     pub(super) fn next_write_at(&self, timing: &LeaseTiming) -> Millis {
         let due = match self {
             _ if self.should_release() => self.last_write_at,
@@ -57,12 +57,12 @@ impl<T: Clone> HeldLease<T> {
         due.max(self.retry_at)
     }
 
-    /// Whether the next write lets the stream go.
+    /// Returns whether the next write should release the lease.
     fn should_release(&self) -> bool {
         self.is_leaving && self.stream == StreamState::Finished
     }
 
-    /// The write that is due now.
+    /// Builds the next renewal and marks its contents as in flight.
     pub(super) fn next_renewal(&mut self) -> LeaseRenewal<T> {
         let is_token_dirty = std::mem::take(&mut self.is_token_dirty);
         self.gaps_in_flight = self.unsaved_gaps;

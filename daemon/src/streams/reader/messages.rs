@@ -1,22 +1,22 @@
-//! What a reader is told, what it asks for, and how long things take.
+//! Inputs, actions and timing parameters of the lease state machine.
 
-/// A node's own time: milliseconds since its start, never back.
+/// Milliseconds on a node's monotonic clock.
 pub(crate) type Millis = u64;
 
-/// How long things take.
+/// Timing parameters of a lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseTiming {
-    /// Without a beat for this long, a stream is free.
+    /// Time without a renewal after which the lease may be claimed.
     pub(crate) duration: Millis,
-    /// How much earlier than that its holder stops.
+    /// Time before the lease's expiry at which the holder stops emitting.
     pub(crate) safety_margin: Millis,
-    /// How often the holder writes, if it has nothing to say.
+    /// Interval between renewals when there is no new checkpoint.
     pub(crate) renew_interval: Millis,
-    /// How often it writes at most, if it has.
+    /// Minimum interval between renewals when there is a new checkpoint.
     pub(crate) checkpoint_interval: Millis,
-    /// How often the others read the lease.
+    /// Interval at which other nodes read the lease.
     pub(crate) poll_interval: Millis,
-    /// How long one waits after a failure.
+    /// Delay after a failure.
     pub(crate) retry_delay: Millis,
 }
 
@@ -33,95 +33,95 @@ impl Default for LeaseTiming {
     }
 }
 
-/// What tells two states of the document apart.
+/// Version of the lease document, used for compare-and-swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseVersion {
-    /// How often the stream was taken.
+    /// Fencing token: the number of times the lease has been claimed.
     pub(crate) fence: i64,
-    /// How often it was written.
+    /// Number of times the lease has been written.
     pub(crate) renewals: i64,
 }
 
-/// The document.
+/// The lease document in MongoDB.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Lease<T> {
     pub(crate) version: LeaseVersion,
-    /// The claim that took it.
+    /// Id of the claim that acquired the lease.
     pub(crate) holder: String,
-    /// Its holder let it go.
+    /// Whether the holder has released the lease.
     pub(crate) is_released: bool,
-    /// Where to go on; nothing before the first reader has begun.
+    /// Resume token. `None` before the first checkpoint.
     pub(crate) token: Option<T>,
-    /// Changes that were accepted since there is the stream.
+    /// Changes accepted since the stream was created.
     pub(crate) accepted_count: i64,
 }
 
-/// What a holder writes.
+/// A conditional write that renews the lease and may checkpoint or release it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct LeaseRenewal<T> {
     pub(crate) fence: i64,
     pub(crate) accepted_count: i64,
-    /// Where to go on, if that has changed.
+    /// New resume token, if it has changed.
     pub(crate) token: Option<T>,
-    /// How often changes were missed since the last write.
+    /// Number of gaps since the last write.
     pub(crate) gaps: i64,
-    /// It lets the stream go.
+    /// Whether this write releases the lease.
     pub(crate) is_released: bool,
 }
 
-/// What became of a write.
+/// Outcome of a conditional write.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum WriteOutcome<R> {
-    /// It was done.
+    /// The write was applied.
     Applied(R),
-    /// Its condition did not hold.
+    /// The write's condition did not hold.
     Rejected,
-    /// It may have been done, or be done later.
+    /// The write may have been applied, or may still be.
     Unknown,
 }
 
-/// What happens.
+/// An event that drives the state machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Input<T> {
     /// Time has passed.
     Tick,
-    /// The document was read; nothing if it could not be.
+    /// Result of reading the lease; `None` on failure.
     LeaseRead(Option<Lease<T>>),
-    /// A claim was answered, with the document as it was left.
+    /// Result of a claim, with the updated lease on success.
     ClaimResult(WriteOutcome<Lease<T>>),
-    /// The last write was answered.
+    /// Result of the last renewal.
     RenewalResult(WriteOutcome<()>),
-    /// All changes up to here were accepted, `count` of them since the last such message.
+    /// All changes up to `token` were accepted, `count` of them since the previous such input.
     Accepted {
         generation: u64,
         token: T,
         count: i64,
     },
-    /// The stream broke off, or could not be opened.
+    /// The stream failed or could not be opened.
     Broken { generation: u64 },
-    /// MongoDB does not have the changes after the token any more.
+    /// MongoDB no longer has the changes after the resume token.
     HistoryLost { generation: u64 },
-    /// All that was read was accepted, as was asked for by [`Action::Finish`].
+    /// All changes that were read have been accepted, in response to [`Action::Finish`].
     Finished { generation: u64 },
-    /// The node leaves.
+    /// The node is shutting down.
     Leave,
 }
 
-/// What is to be done.
+/// An operation that the state machine asks its driver to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Action<T> {
-    /// Read the document, and make it if there is none.
+    /// Read the lease, creating it if it does not exist.
     ReadLease,
-    /// Take the stream if the document is still as it was.
+    /// Claim the lease if its version is still `from`.
     Claim { from: LeaseVersion, claim: String },
-    /// Read and emit from a place on, or from now.
+    /// Start reading and emitting after `token`, or from the present.
     Open { generation: u64, token: Option<T> },
-    /// Read no more; what was read is still emitted, and reported.
+    /// Stop reading, but finish and report the pending emits.
     Finish,
-    /// Neither read nor emit.
+    /// Stop reading and emitting immediately.
     Close,
-    /// Write the document.
+    /// Write a renewal to the lease.
     Renew(LeaseRenewal<T>),
-    /// Tell that changes were missed.
+    /// Report that changes were missed.
     ReportGap,
 }

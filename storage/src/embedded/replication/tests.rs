@@ -14,7 +14,7 @@ use crate::embedded::{
     users::{self, User},
 };
 
-/// A store and its folder.
+/// A store with its temporary directory.
 struct Replica {
     trees: Trees,
     _dir: TempDir,
@@ -25,7 +25,7 @@ enum Step {
     CreateSession(Session),
     Revoke(Revocation),
     PutUser(User),
-    /// As a release without replication wrote it.
+    /// Writes a user as a release without replication did.
     PutUnversioned(User),
     DeleteUser(String, u64),
     PullFrom(usize),
@@ -231,7 +231,7 @@ fn later_unversioned_row_wins_until_a_versioned_change() {
     let merged = first.merge(&second.records());
     assert_eq!(first.password().as_deref(), Some("a"));
     assert_eq!(merged.accounts[0].superseded_ms, None, "sessions stay");
-    // By a clock that is behind.
+    // Written with a clock that is behind.
     first.put_user(&ann("new", 20), 5);
     let merged = second.merge(&first.records());
     assert_eq!(second.password().as_deref(), Some("new"));

@@ -1,13 +1,13 @@
-//! PURE: the two ways in which connect-mongo encrypts the field `session`.
+//! PURE: decrypts the two formats in which connect-mongo encrypts the field `session`.
 //!
-//! * `crypto.secret`, by kruptein 3: base64 of the DER of six octet strings (ciphertext, MAC, nonce,
-//!   salt, tag, additional data); AES-256-GCM, with a key made by PBKDF2-HMAC-SHA-512 from a salt of
-//!   its own: each takes milliseconds. Its versions differ, and one application may have sessions of
-//!   several: see [`Make`].
-//! * `cryptoAdapter: createWebCryptoAdapter(…)`: base64 of nonce, ciphertext and tag; AES-256-GCM,
-//!   with one key for all, made by PBKDF2-HMAC-SHA-256 of 310,000 rounds from a fixed salt.
+//! * `crypto.secret`, by kruptein 3: base64 of a DER sequence of six octet strings (ciphertext, MAC,
+//!   nonce, salt, tag, additional data). AES-256-GCM, with a key derived by PBKDF2-HMAC-SHA-512 from a
+//!   per-session salt, which takes milliseconds each time. Its versions differ, and one application
+//!   may have sessions of several: see [`KrupteinVariant`].
+//! * `cryptoAdapter: createWebCryptoAdapter(…)`: base64 of nonce, ciphertext and tag. AES-256-GCM, with
+//!   one key for all sessions, derived by PBKDF2-HMAC-SHA-256 in 310,000 rounds from a fixed salt.
 //!
-//! Both with the options that are connect-mongo's defaults.
+//! Both are supported with connect-mongo's default options.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -22,18 +22,17 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ring::{hmac, pbkdf2};
 
-/// connect-mongo's default salt of the newer form.
+/// connect-mongo's default salt for the Web Crypto format.
 const WEB_CRYPTO_SALT: &[u8] = b"connect-mongo:webcrypto-default-salt";
 
 const WEB_CRYPTO_ROUNDS: NonZeroU32 = NonZeroU32::new(310_000).expect("it is above 0");
 
-/// How a version of kruptein 3 makes key and MAC.
+/// Key derivation and MAC parameters of one version range of kruptein 3.
 #[derive(Clone, Copy, PartialEq)]
 struct KrupteinVariant {
     rounds: NonZeroU32,
-    /// Whether the MAC is of salt and nonce, too.
     mac_covers_salt_and_nonce: bool,
-    /// Whether ciphertext, MAC and additional data are bytes; else they are base64 text.
+    /// Whether ciphertext, MAC and additional data are raw bytes rather than base64.
     is_raw: bool,
 }
 
@@ -48,7 +47,7 @@ impl KrupteinVariant {
     }
 }
 
-/// From 3.4, 3.1.3, 3.1.1 and 3.0 on.
+/// The variants introduced by kruptein 3.4, 3.1.3, 3.1.1 and 3.0, in that order.
 const KRUPTEIN_VARIANTS: [KrupteinVariant; 4] = [
     KrupteinVariant::new(20_000, true, true),
     KrupteinVariant::new(20_000, true, false),
@@ -56,26 +55,25 @@ const KRUPTEIN_VARIANTS: [KrupteinVariant; 4] = [
     KrupteinVariant::new(15_000, false, false),
 ];
 
-/// Bytes of the MAC.
 const MAC_LEN: usize = 64;
 
-/// Bytes of an AES-256 key, and of the nonce and tag of GCM.
+/// Length of an AES-256 key in bytes, followed by those of the GCM nonce and tag.
 const KEY_LEN: usize = 32;
 const NONCE_LEN: usize = 12;
 const TAG_LEN: usize = 16;
 
-/// The secret that an application encrypts its sessions with. Both forms are known by their looks.
+/// Decrypts an application's sessions with its secret. The format is detected automatically.
 #[derive(Clone)]
 pub struct Cipher(Arc<Inner>);
 
 struct Inner {
     secret: String,
-    /// The newer form's key, made when it is first needed.
+    /// Key for the Web Crypto format, derived on first use.
     web_crypto_key: OnceLock<[u8; KEY_LEN]>,
 }
 
 impl Cipher {
-    /// What opens sessions that were encrypted with this secret.
+    /// Creates a cipher for sessions encrypted with `secret`.
     pub fn new(secret: impl Into<String>) -> Self {
         Self(Arc::new(Inner {
             secret: secret.into(),
@@ -83,7 +81,8 @@ impl Cipher {
         }))
     }
 
-    /// What a text was before it was encrypted; nothing if it was not, or with another secret.
+    /// Decrypts a session. Returns `None` if it is not encrypted, or was encrypted with another
+    /// secret.
     pub(super) fn decrypt(&self, text: &str) -> Option<String> {
         let bytes = BASE64_STANDARD.decode(text).ok()?;
         let plaintext = match octet_strings(&bytes) {
@@ -146,7 +145,7 @@ impl fmt::Debug for Cipher {
     }
 }
 
-/// What was sealed, if one version made it with this key.
+/// Verifies and decrypts a kruptein message, assuming one variant and key.
 fn decrypt_variant(
     variant: KrupteinVariant,
     key: &[u8; KEY_LEN],
@@ -164,7 +163,7 @@ fn decrypt_variant(
     {
         match variant.is_raw {
             true => signed.extend_from_slice(part),
-            // As JavaScript joins bytes to a text.
+            // JavaScript converts the bytes to a string lossily when it concatenates them.
             false => signed.extend_from_slice(String::from_utf8_lossy(part).as_bytes()),
         }
     }
@@ -199,7 +198,7 @@ fn decrypt_aes_gcm(
     }
 }
 
-/// The six octet strings of a DER sequence, if these bytes are that and nothing else.
+/// Parses a DER sequence of exactly six octet strings.
 fn octet_strings(bytes: &[u8]) -> Option<[&[u8]; 6]> {
     const SEQUENCE: u8 = 0x30;
     const OCTET_STRING: u8 = 0x04;
@@ -211,7 +210,7 @@ fn octet_strings(bytes: &[u8]) -> Option<[&[u8]; 6]> {
     (rest.is_empty() && inside.is_empty()).then_some(parts)
 }
 
-/// The content of the first DER element, if it has this tag, and what follows it.
+/// Parses one DER element with the given tag. Returns its content and the remaining bytes.
 fn der_element(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (found, bytes) = bytes.split_first()?;
     let (first, bytes) = bytes.split_first()?;

@@ -1,4 +1,4 @@
-//! PURE: how an application's sessions are stored, and what their documents say.
+//! PURE: configuration of an application's session format, and the results of parsing a session.
 
 use std::fmt;
 
@@ -6,87 +6,87 @@ use sha2::{Digest, Sha256};
 
 use super::Cipher;
 
-/// Stands for the session id in a [`DocumentId`].
+/// Placeholder for the session id in a [`DocumentIdTemplate`].
 const SID_PLACEHOLDER: &str = "{sid}";
 
-/// Stands for its SHA-256 in lower-case hexadecimal.
+/// Placeholder for the session id's SHA-256, in lower-case hexadecimal.
 const SHA256_PLACEHOLDER: &str = "{sha256}";
 
-/// How an application's sessions are stored.
+/// Describes how an application stores its sessions.
 #[derive(Clone, Debug)]
 pub struct SessionFormat {
-    /// Where the user's id stands in a session.
+    /// Path of the user id within a session.
     pub user_field: FieldPath,
-    /// What the `_id` of a session's document is made of.
+    /// Template for the `_id` of a session's document.
     pub document_id: DocumentIdTemplate,
-    /// What sessions are encrypted with, if they are.
+    /// Cipher for encrypted sessions, if the application encrypts them.
     pub cipher: Option<Cipher>,
 }
 
-/// What a session's document says.
+/// The parsed contents of a session's document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredSession {
-    /// Whose login it is; nobody's, if nobody has logged in.
+    /// The logged-in user, or `None` for an anonymous session.
     pub user: Option<String>,
-    /// From when on it is no longer valid, unix milliseconds; never, if it says nothing.
+    /// Expiry time in Unix milliseconds, or `u64::MAX_HELLO_BYTES` if there is none.
     pub expires_ms: u64,
-    /// Tells one content from another, as in a [`Glimpse`].
+    /// Hash of the session's content, as in [`SessionSummary`].
     pub content_hash: u64,
 }
 
-/// What is seen of a session's document without taking it apart: deciphering may take tens of
-/// milliseconds.
+/// The parts of a session's document that are available without decrypting it, which may take tens
+/// of milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionSummary {
-    /// Tells one content from another; nothing if it cannot be read.
+    /// Hash of the session's content, or `None` if it is malformed.
     pub content_hash: Option<u64>,
-    /// From when on it is no longer valid, as in a [`StoredSession`]; nothing if it cannot be read.
+    /// Expiry time as in [`StoredSession`], or `None` if it is malformed.
     pub expires_ms: Option<u64>,
 }
 
-/// Why a session's document cannot be read. Quotes nothing of it.
+/// Error parsing a session's document. Messages never quote the document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedSession {
-    /// It is no BSON, or has a part that is none.
+    /// The document, or a part of it, is not valid BSON.
     #[error("it is not BSON")]
     Bson,
-    /// `session` is missing, or neither text nor a sub-document.
+    /// `session` is missing, or is neither a string nor a sub-document.
     #[error("its field `session` is neither text nor a document")]
     Session,
-    /// The text is not JSON. It may be encrypted.
+    /// `session` is not JSON. It may be encrypted.
     #[error("its `session` is not JSON; if it is encrypted, session.secret must be set")]
     Json,
-    /// The text cannot be decrypted with the secret that is configured.
+    /// `session` cannot be decrypted with the configured secret.
     #[error("its `session` cannot be decrypted with session.secret")]
     Cipher,
-    /// The user's id is neither text, nor a whole number, nor an ObjectId.
+    /// The user id is not a string, an integer or an ObjectId.
     #[error(
         "its user id is neither text, nor a whole number, nor an ObjectId; if `passport.user` is an \
          object, session.user_field must name the id in it, as in `passport.user.id`"
     )]
     User,
-    /// `expires` is no date.
+    /// `expires` is not a date.
     #[error("its field `expires` is not a date")]
     Expires,
 }
 
-/// Why a text is no [`FieldPath`] or no [`DocumentId`].
+/// Error parsing a [`FieldPath`] or a [`DocumentIdTemplate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// A path has names between single dots.
+    /// The path has an empty segment.
     #[error("a path is one or more names with dots between, such as passport.user")]
     Path,
-    /// An `_id` is made of the session id once.
+    /// The template lacks exactly one placeholder, or has other braces.
     #[error("needs {SID_PLACEHOLDER} or {SHA256_PLACEHOLDER} once, and no other braces")]
     DocumentId,
 }
 
-/// Where something stands in a session: names of members, from the outermost.
+/// A path to a nested field of a session: member names, outermost first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldPath(pub(super) Vec<String>);
 
 impl FieldPath {
-    /// Reads names with dots between: `userId`, `passport.user`.
+    /// Parses a dotted path, such as `userId` or `passport.user`.
     pub fn parse(text: &str) -> Result<Self, FormatError> {
         let names: Vec<_> = text.split('.').map(str::to_owned).collect();
         match names.iter().any(String::is_empty) {
@@ -102,7 +102,7 @@ impl fmt::Display for FieldPath {
     }
 }
 
-/// What the `_id` of a session's document is made of: connect-mongo's `transformId`, as a template.
+/// Template that maps a session id to its document's `_id`, like connect-mongo's `transformId`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DocumentIdTemplate {
     prefix: String,
@@ -111,7 +111,7 @@ pub struct DocumentIdTemplate {
 }
 
 impl DocumentIdTemplate {
-    /// Reads `{sid}`, `sess:{sid}`, `{sha256}`.
+    /// Parses a template, such as `{sid}`, `sess:{sid}` or `{sha256}`.
     pub fn parse(text: &str) -> Result<Self, FormatError> {
         let split = text.split_once(SID_PLACEHOLDER).map(|it| (it, false));
         let split = split.or_else(|| text.split_once(SHA256_PLACEHOLDER).map(|it| (it, true)));
@@ -126,7 +126,7 @@ impl DocumentIdTemplate {
         })
     }
 
-    /// The `_id` of a session.
+    /// Returns the document `_id` for a session id.
     pub fn id_for(&self, sid: &str) -> String {
         let hash = |sid| {
             Sha256::digest(sid)
@@ -141,7 +141,8 @@ impl DocumentIdTemplate {
         format!("{}{middle}{}", self.prefix, self.suffix)
     }
 
-    /// The session of an `_id`, if it can be told: a digest tells nothing.
+    /// Extracts the session id from a document `_id`. Returns `None` if it does not match, or if
+    /// ids are hashed.
     pub fn sid_of<'a>(&self, id: &'a str) -> Option<&'a str> {
         let plain = id
             .strip_prefix(&*self.prefix)?

@@ -4,13 +4,13 @@ use proptest::prelude::{any, prop_assert_eq, proptest};
 
 use super::*;
 
-/// Made with connect-mongo 6.0.0 and kruptein 3.0.8 from `PLAIN` and the secret `SECRET`.
+/// `PLAINTEXT` encrypted with `SECRET` by connect-mongo 6.0.0 and kruptein 3.0.8.
 const KRUPTEIN_CIPHERTEXT: &str = "MIIB7gSBlFVKZkV6Q2dMNWRoQ1JiMjBWWWFXeFhZT0FoQno3TUlML3krMVlrbkQxZ0pQVzFJMVNVemhTSjl3aDYzcUROaEE0QzBOYTdsVm1laWdXbVozM3RxT2hjOTZtSnlDcHlodDByWXpMcnhYd2l6SkU2U0FuMDJtbkZObUdEaEFsczdlbmpMdzlUTVl4Qm5QVUFaeWlCTysEWDg1eW5WSEFFQTd4L3BLOFU3TXM4MVVJakRiQnh2aHlBTW1VZ29JTkw5TlNFM0dTZHFnN0FWRkQvMU9rc2dSL0dJL1N5RGNIQVdHQmlkN1p6VUlFQjBRPT0EDDZYUwhf66LtbN4gYgSBgGD8uqweQGS+TalcuWUDaVE07+l13pPZs+qsfj5hUHdE5Jg+6kvWPwQPeaiYKfT2u7qP5L0qGPQDcTffDcvkBPt61T2sV0TIcW9BQZbP3VZnEJg1TlUBi9c9nvB5A0sjQDLUqk0xW0chtk6ZwomSV2iyQJ01apoQkIuPrJopq63LBBDJTIfREiZYehnMmQ3uqKJpBFgrVjVXaDFmMXhoKzlYVi83SnlxRitNa0xOYXFocHowczYwd0d2MUFEZ2VTQklqaERrdnpnc1BNYmpoZ0F4NmlEKzhpWC9hOFZCN05NeHRzblQ0QkdHQT09";
 
-/// The same by connect-mongo's Web Crypto adapter.
+/// `PLAINTEXT` encrypted with `SECRET` by connect-mongo's Web Crypto adapter.
 const WEB_CRYPTO_CIPHERTEXT: &str = "veZseh29ij73TnVlUcSq+8NgoJW7u7+TVsPoi1XLL+Nw6EOBhS7vXEPdwITricRgXr4mu8gtzK5ZlkUhkLoI3Fl/CR++XUix0LClsGf/QeAeUBZI348WjY+wkcyKpuRoJE9/xXWNyrD2VG2I7v9R0aZs/w+DfcrAfg==";
 
-/// The same by kruptein 3.1.1, 3.1.3 and 3.4.0, which want a secret of many kinds of characters.
+/// `PLAINTEXT` encrypted by kruptein 3.1.1, 3.1.3 and 3.4.0, which require a more complex secret.
 const NEWER_KRUPTEIN_CIPHERTEXTS: [&str; 3] = [
     "MIIB7gSBlDRnV0xPQmp1am4wNmQ1ZjFQdkxmejZhOE1XSkc0S2hjeTFLOUJiZTZWMlJNQ2xEU3Y0ZXltWFFPRnAvYnd1eGtqTG1HUXEyWlBUY0Zsb3Yrb0VVdVRDNmFMZTZneTdXbWkzV25Zb2dSSWZTcXkyaXRGdG80eVBiZmc2SG1RVlowL05QQVJjaGl0VWdLZlIwbEYrcjYEWG42dlYwc0VKTFVudldtQzdXMks3WUdOYUhiN1BaSk5qU0U3Z3JKM2lBdWZmUjdRcUVmbDZnTURvbUZzU3BBOFBZS0d6VFJCWjViWGg4OS9UV3JwaWZnPT0EDLr+/XsGfJEpdtb1DgSBgA9I00SdsFpk1u7pcaRGy6w9VV4rLh1AGoAVyfFO1MesMwrNN3FcI2XTNac3PCiplvusT2n4rIQFoIkH3z4aVBbx2XBGxZu0Fn6xgvFInxmpLpFFf2RAtAspJN1J1r3WVl5doCy5kjWU7MPeVMMieSZCenEpn+bMfbtrHC7/oxrTBBDFpTGaV/uAoVWDWU4L5oqCBFhmQy9aMVNGQkc0b1lXd1F4dFVFVnRHbVg0Mi9iTXNkMmI5Ti9PdXVkZ3B2Z2drb0JWaUh2cEFYaDZtNU5tYlFIbGw0ejFXMTZPdTlQRGpyTU1oeStLUT09",
     "MIIB7gSBlGQ3UnM4UVo3U0hmaWlGd2Y3VUF1VHBDK1d1ZUthQ2ZUcm56SU5rd09meWEzenU2RlpmdEt1elVsZDVSclVZdE15OXpvTW1VV0djallDczlTRklSNTk0Vm00Zk5wME8yK1VCL0pWdVVLSjQxY2lhVkYrNGh0Q3BHbndlczRlMDNjV0ZFeGM1L3BJZnJzNHNvSnFMTXEEWDBOTmVUUjJsT3k3bnY3TnVuUGFBSUVaTzR5OUVucUhtWmdRcE9NYS9BU28ybVJrcklLbmxRNzBjdVlkQ1p4YlRyRXVCNXdkT2tWcWxWeDR3QmFtNDV3PT0EDJTPYW7pNZfURTIeDwSBgHrssFQO3CAIpvTgJcAlPtAmCzcwlzlymu/zUz30t2XWDe67RstC2y7Ccb6hsj3UkmPCVqfJLU4///i4LyRHvzcxwoQqcaFq6cU+keRgpmbugo85+7L1jvw2gDNDmeFpkE0GHUpyG/uVUurk7pQgGHyIxVLlpRtQUpNWbYmJBR5dBBAK/3th0Eiuao+zew5/fx+uBFhMYUw4WGpRWmhxR2JMM0hrd3JWb3lGbWFHejRQZnVzR21QSEZDemQ4c3A1WjRTTGpUa1U0VGpPSCtBeXpRVkxpcjlmUHZsNGQwbnFBUlBVUnV1MWJEdz09",
@@ -99,8 +99,8 @@ fn finds_the_user_in_text_and_in_a_sub_document() {
     }
 }
 
-/// What an application keeps beside the user may be more than text and numbers here can hold: the end of
-/// a text that was cut within an emoji, as `JSON.stringify` writes it since ECMAScript 2019.
+/// Other session fields may hold values that Rust cannot represent, such as a lone surrogate from a
+/// truncated string, which `JSON.stringify` escapes since ECMAScript 2019.
 #[test]
 fn unrelated_session_fields_are_ignored() {
     let deep = "[".repeat(500) + &"]".repeat(500);
@@ -113,7 +113,7 @@ fn unrelated_session_fields_are_ignored() {
         );
         assert_eq!(read.unwrap().user.as_deref(), Some("ann"), "{beside:.20}");
     }
-    // Nobody has such an id, and two that are cut must not become one.
+    // A user id with a lone surrogate is rejected, so that two truncated ids cannot collide.
     let cut = doc! { "session": r#"{"userId":"ann\ud83d"}"# };
     assert_eq!(
         read(&format("userId", None), &cut),
@@ -167,7 +167,7 @@ fn reports_which_part_is_malformed() {
             doc! { "session": KRUPTEIN_CIPHERTEXT },
             MalformedSession::Json,
         ),
-        // connect-mongo 3 wrote JSON of the encrypted text.
+        // connect-mongo 3 JSON-encoded the ciphertext.
         (doc! { "session": "\"c2VjcmV0\"" }, MalformedSession::Json),
         (doc! { "session": "5" }, MalformedSession::Json),
         (

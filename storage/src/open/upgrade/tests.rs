@@ -1,5 +1,4 @@
-//! Stores of earlier formats, as those programs wrote them, and each moment at which a start can be cut
-//! short.
+//! Tests that migrate stores of earlier formats, with an interruption at each step.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,17 +15,17 @@ use crate::journal::{
 };
 use crate::open::{StoreConfig, open, sled_config};
 
-/// What a store holds, by table and key.
+/// The contents of a store, by table and key.
 type AllRows = BTreeMap<(TableName, Vec<u8>), Vec<u8>>;
 
 const ROWS_PER_TABLE: u32 = 300;
 
-/// Of each table many rows, some of them long. Only keys of the history are not free.
+/// Generates many rows for each table, some of them large. Only history keys have a fixed format.
 fn all() -> AllRows {
     let tables = TableName::ALL
         .into_iter()
         .filter(|table| *table != TableName::Format)
-        // Earlier formats did not have these.
+        // Earlier formats did not have these tables.
         .filter(|table| {
             !matches!(
                 table,
@@ -41,7 +40,7 @@ fn all() -> AllRows {
                 }
                 _ => format!("{:x}", number.wrapping_mul(0x9e37_79b9)).into_bytes(),
             };
-            // A version, and when it ends.
+            // A version byte and an expiry envelope.
             let mut value = [&[1][..], &[0xff; 16], &[1]].concat();
             value.extend(table.name().bytes());
             value.resize(18 + number as usize % 90, 0);
@@ -66,7 +65,7 @@ fn number(table: TableName) -> Option<(&'static str, u8)> {
     }
 }
 
-/// A journal that is only written.
+/// Index for a journal that is only written.
 struct NoopIndex;
 
 impl JournalIndex for NoopIndex {
@@ -81,7 +80,7 @@ impl JournalIndex for NoopIndex {
     fn relocate(&mut self, _: RowWrite<'_>, _: Position) {}
 }
 
-/// Writes a store as programs of this format did.
+/// Writes a store as releases with this format did.
 fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
     fs::create_dir_all(&files.root).unwrap();
     let db = sled_config(files).open().unwrap();
@@ -99,7 +98,7 @@ fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
         match number(*table).filter(|_| format == 2) {
             Some((name, table)) => {
                 let journal = journals.get_mut(name).unwrap();
-                // Of several the last one counts, and some are gone again.
+                // Include overwritten and deleted rows.
                 let write = |value| RowWrite { table, key, value };
                 journal.commit(&[write(Some(b"earlier"))]).unwrap();
                 journal.commit(&[write(Some(value))]).unwrap();
@@ -133,7 +132,7 @@ fn write_old_store(files: &StorePaths, format: u8, all: &AllRows) {
     RunState::write(files, true).unwrap();
 }
 
-/// Opens a store, which must hold just this, and closes it.
+/// Opens a store, asserts that it holds exactly these rows, and closes it.
 fn assert_store_contains(root: &Path, all: &AllRows) {
     let (opened, report) = open(StoreConfig::for_any_disk(root)).unwrap();
     assert!(!report.fresh && report.rebuilt.is_none(), "{report:?}");
@@ -176,7 +175,7 @@ fn upgrade_survives_interruption_at_every_step() {
         write_old_store(&old, format, &all);
         copy(&old.root, &new.root);
         assert_store_contains(&new.root, &all);
-        // A second start finds it as it left it.
+        // A second start finds the migrated store unchanged.
         assert_store_contains(&new.root, &all);
         let parts = match format {
             1 => &["sled", "history"][..],
@@ -229,7 +228,7 @@ fn upgrade_survives_interruption_at_every_step() {
     }
 }
 
-/// What is wrong with an old journal is told, and what can be read of it is taken over.
+/// Corruption in an old journal is reported, and the readable rows are migrated.
 #[test]
 fn corrupt_old_store_is_copied_and_salvaged() {
     let mut all = all();

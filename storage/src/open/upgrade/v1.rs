@@ -1,4 +1,4 @@
-//! From format 1: sled had a tree for each table, and one row for each of theirs.
+//! Migration from format 1, which had one sled tree per table and one sled row per row.
 
 use std::fs;
 use std::io;
@@ -7,10 +7,10 @@ use super::{Migration, SPACE_AMPLIFICATION, UpgradeError};
 use crate::embedded::{persisted::classify_sled_error, tables::TableName};
 use crate::open::create_store;
 
-/// Bytes that are copied before they are taken to the disk, and the room that is left is looked at.
+/// Bytes copied between two syncs and free space checks.
 const BATCH_BYTES: usize = 16 << 20;
 
-/// Files of the history that such a portion may be in.
+/// Maximum number of history segments that one batch can span.
 const MAX_SEGMENTS_PER_BATCH: usize = 6;
 
 pub(super) fn migrate(migration: &Migration<'_>) -> Result<(), UpgradeError> {
@@ -27,7 +27,7 @@ pub(super) fn migrate(migration: &Migration<'_>) -> Result<(), UpgradeError> {
                 copied = 0;
                 new.flush()?;
                 sync_history(migration)?;
-                // The history takes no more than its length.
+                // The history has no space amplification.
                 migration.check_free_space(BATCH_BYTES / SPACE_AMPLIFICATION as usize)?;
             }
             new.set_row(table, &key, Some(&value))?;
@@ -44,7 +44,8 @@ pub(super) fn migrate(migration: &Migration<'_>) -> Result<(), UpgradeError> {
     Ok(new.close(true)?)
 }
 
-/// Takes what was written last to the disk, file by file: a slow one gets on with each.
+/// Syncs the latest history segments, reporting progress after each so that a slow disk does not
+/// time out.
 fn sync_history(migration: &Migration<'_>) -> io::Result<()> {
     let entries = fs::read_dir(migration.to.history())?;
     let mut paths = entries

@@ -1,5 +1,5 @@
-//! From format 2: sled had what stays, a row for a row; sessions and what goes with them were in the journal
-//! `sessions`, counters in `counters`. The history stays where it is.
+//! Migration from format 2, which had long-lived rows in sled, sessions and related rows in the
+//! journal `sessions`, and counters in the journal `counters`. The history is left in place.
 
 use std::fs::File;
 use std::io;
@@ -14,7 +14,7 @@ use crate::health::StorageHealth;
 use crate::journal::{Journal, JournalIndex, Position, RowWrite, syncer::Syncer};
 use crate::open::sled_config;
 
-/// What was in sled.
+/// Tables that format 2 stored in sled.
 const SLED_TABLES: [TableKind; 4] = [
     TableKind::User,
     TableKind::Admin,
@@ -22,7 +22,7 @@ const SLED_TABLES: [TableKind; 4] = [
     TableKind::Meta,
 ];
 
-/// The numbers of the tables in the journals.
+/// Tables that format 2 stored in journals, with their ids there.
 const JOURNAL_TABLES: [(u8, TableKind); 5] = [
     (1, TableKind::Session),
     (3, TableKind::Counter),
@@ -72,7 +72,7 @@ pub(super) fn migrate(migration: &Migration<'_>) -> Result<(), UpgradeError> {
     Ok(sync_thread.join()?)
 }
 
-/// Removes the journals whose rows a store of today's format has in sled.
+/// Removes the journals whose rows the current format stores in sled.
 pub(in crate::open) fn remove_old_journals(files: &StorePaths) -> io::Result<()> {
     for journal in journals(files) {
         if journal.exists() {
@@ -83,7 +83,7 @@ pub(in crate::open) fn remove_old_journals(files: &StorePaths) -> io::Result<()>
     Ok(())
 }
 
-/// Rows that go over as they are read: of several changes of one the last counts.
+/// Collects migrated rows as they are replayed. The last write to a row wins.
 struct MigratedRows {
     persisted: PersistedTables,
     bytes: usize,
@@ -107,7 +107,7 @@ fn kind(write: RowWrite<'_>) -> Option<TableKind> {
 }
 
 impl JournalIndex for &mut MigratedRows {
-    /// Rows of a table that is not known count as removed.
+    /// Applies a write. Rows of unknown tables are dropped.
     fn apply(&mut self, write: RowWrite<'_>, _: Position) -> Option<usize> {
         self.put(kind(write)?, write.key, write.value)
     }

@@ -1,6 +1,6 @@
-//! Profile `kit`: three kinds of namespaces and a control API, for black-box client drivers.
+//! The `kit` profile: three kinds of namespaces and a control API, for black-box client drivers.
 //!
-//! Every event that is not volatile is recoverable: the namespace and each socket id are rooms.
+//! Every non-volatile event is recoverable: the namespace and each socket id are rooms.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -29,10 +29,10 @@ use tidings::{
 
 const CONTROL_PATH_PREFIX: &str = "/__kit/";
 
-/// Sockets that are gone and remembered.
+/// Maximum number of disconnects, and of server events, that are recorded.
 const MAX_RECORDED_ENTRIES: usize = 10_000;
 
-/// How long `ask` waits unless told otherwise.
+/// Default timeout of the `ask` operation.
 const DEFAULT_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The test handler and its control API.
@@ -41,12 +41,12 @@ pub(crate) struct Kit {
     recordings: Arc<Recordings>,
 }
 
-/// What this node was told and is asked for later.
+/// Events recorded on this node, for drivers to query later.
 #[derive(Default)]
 struct Recordings {
-    /// Sockets that are gone.
+    /// Sockets that have disconnected.
     disconnects: Mutex<Vec<Value>>,
-    /// Events from the handlers of other nodes that want no answer.
+    /// Server-side events from other nodes that need no acknowledgement.
     server_events: Mutex<Vec<Value>>,
 }
 
@@ -252,7 +252,7 @@ async fn control(
     }
 }
 
-/// Sends an event to the handlers of the other nodes; with `ack` their answers come back.
+/// Sends a server-side event to the other nodes. With `ack`, returns their responses.
 async fn server_event(node: &Node, body: &Map<String, Value>) -> Result<Value, String> {
     let event = body.get("event").and_then(Value::as_str);
     let event = event.ok_or("event must be a string")?;
@@ -401,14 +401,14 @@ fn socket(socket: &SocketInfo) -> Value {
     })
 }
 
-/// A socket is in the room of its own id, too.
+/// Returns a socket's rooms, including the room named after its id.
 fn rooms(socket: &SocketInfo) -> Vec<&str> {
     std::iter::once(&*socket.id)
         .chain(socket.rooms.iter().map(|room| &**room))
         .collect()
 }
 
-/// Takes `{"$b64": …}` out of a value, leaving placeholders.
+/// Moves `{"$b64": …}` values into `attachments`, and replaces them with placeholders.
 fn extract_attachments(value: &Value, attachments: &mut Vec<Bytes>) -> Value {
     match value {
         Value::Object(object) => {
@@ -431,7 +431,7 @@ fn extract_attachments(value: &Value, attachments: &mut Vec<Bytes>) -> Value {
     }
 }
 
-/// Puts the bytes back in, as `{"$b64": …}`.
+/// Replaces attachment placeholders with `{"$b64": …}` values.
 fn inline_attachments(value: Value, attachments: &[Bytes]) -> Value {
     match value {
         Value::Object(object) if object.get("_placeholder") == Some(&Value::Bool(true)) => {

@@ -1,9 +1,11 @@
-//! The daemon's real stack with a test handler and without limits, for black-box clients.
+//! Conformance server: the daemon's real stack with a test handler and no limits, for black-box
+//! clients.
 //!
-//! `conformance --listen 127.0.0.1:3000 --profile suite|kit [--config FILE]` prints
-//! `listening on ADDRESS` once it serves; if the file has a `[cluster]`, `cluster at ADDRESS` before
-//! that. Profile `suite` is what the official suites of Engine.IO 4
-//! and Socket.IO 5 expect; profile `kit` is for client drivers and has a control API.
+//! `conformance --listen 127.0.0.1:3000 --profile suite|kit [--config FILE]` prints `listening on
+//! ADDRESS` once it is ready, preceded by `cluster at
+//! ADDRESS` if the file has a `[cluster]` section. The `suite` profile is what the official
+//! Engine.IO 4 and Socket.IO 5 test suites expect. The `kit` profile is for client drivers and has
+//! a control API.
 
 mod kit;
 mod suite;
@@ -23,29 +25,29 @@ use tidings::{
     node::Node,
 };
 
-/// What is served.
+/// Handler and timeouts to serve with.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Profile {
-    /// What the official suites expect.
+    /// Echo handler with the short timeouts that the official test suites expect.
     Suite,
-    /// The same with usual timers.
+    /// Like `suite`, with the default timeouts.
     Patient,
-    /// The same, but pings come as often as for the suites.
+    /// Like `patient`, but with the short ping interval of `suite`.
     Lenient,
-    /// For black-box client drivers.
+    /// Handler with a control API, for black-box client drivers.
     Kit,
 }
 
-/// Serves the daemon's stack with a test handler.
+/// Serve the daemon's stack with a test handler.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Where to listen; port 0 lets the system choose.
+    /// Address to listen on; port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:3000")]
     listen: SocketAddr,
-    /// What to serve.
+    /// Handler and timeouts to serve with.
     #[arg(long, value_enum, default_value = "suite")]
     profile: Profile,
-    /// A configuration of the daemon to start from; the profile's own settings go over it.
+    /// Daemon configuration file to start from. The profile's settings override it.
     #[arg(long)]
     config: Option<PathBuf>,
 }
@@ -153,7 +155,7 @@ async fn build(config: &Config, profile: Profile) -> Result<Gateway, tidings::ga
     .await
 }
 
-/// No public routes.
+/// A `AppRoutes` implementation without any routes.
 struct NoRoutes;
 
 impl AppRoutes for NoRoutes {

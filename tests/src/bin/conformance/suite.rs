@@ -1,4 +1,4 @@
-//! Profile `suite`: echoes on `/` and `/custom`, and on a raw Engine.IO endpoint.
+//! The `suite` profile: echoes messages on `/`, on `/custom`, and on a raw Engine.IO endpoint.
 
 use serde_json::value::RawValue;
 use tidings::{
@@ -10,7 +10,7 @@ use tidings::{
     shard::state_machine::RawMessage,
 };
 
-/// The test handler.
+/// Echo handler for the official test suites.
 pub(crate) struct SuiteHandler;
 
 impl Handler for SuiteHandler {

@@ -1,4 +1,4 @@
-//! Logins that an application keeps in MongoDB, honoured and ended on every node.
+//! Tests that an application's MongoDB sessions are accepted and revoked on every node.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use tidings_tests::express::COOKIE_SECRETS;
 use tidings_tests::sio::SocketEnd;
 use tidings_tests::{Cluster, ExpressApp, Mongod, RunningNode, eventually};
 
-/// What is promised for the end of a session.
+/// Guaranteed maximum time from a logout until its sockets are closed.
 const LOGOUT_PROPAGATION_LIMIT: Duration = Duration::from_secs(2);
 
 const NAMES: [&str; 3] = ["a", "b", "c"];

@@ -1,4 +1,5 @@
-//! MongoDB beside several nodes: one reads each stream, another when that dies.
+//! Tests of MongoDB change streams in a cluster: one node reads each stream, with failover when it
+//! dies.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ async fn three_nodes(uri: &str) -> RunningCluster {
         .await
 }
 
-/// The nodes that read the stream.
+/// Returns the nodes that are reading the stream.
 async fn readers(cluster: &RunningCluster, among: &[&'static str]) -> Vec<&'static str> {
     let mut readers = Vec::new();
     for name in among {
@@ -42,7 +43,7 @@ async fn readers(cluster: &RunningCluster, among: &[&'static str]) -> Vec<&'stat
     readers
 }
 
-/// The node that reads the stream, once there is one.
+/// Waits until exactly one node reads the stream, and returns its name.
 async fn wait_for_reader(cluster: &RunningCluster, among: &[&'static str]) -> &'static str {
     eventually("one node reads", async || {
         readers(cluster, among).await.len() == 1
@@ -96,7 +97,7 @@ async fn assert_reader_failover(is_killed: bool) {
     } else {
         let status = cluster[first].term().await;
         assert!(status.success(), "{}", cluster[first].log());
-        // It was released, and did not expire.
+        // The lease was released rather than left to expire.
         let lease = rows
             .find_one(doc! {})
             .await

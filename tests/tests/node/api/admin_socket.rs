@@ -1,4 +1,4 @@
-//! The socket in the data folder.
+//! Tests for the admin Unix socket in the data directory.
 
 use std::os::unix::fs::PermissionsExt;
 

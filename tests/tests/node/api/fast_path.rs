@@ -1,10 +1,11 @@
-//! Short emits are answered before hyper is asked for. No caller is to notice which of the two answers.
+//! Tests for the fast path, which handles short emits without hyper. Callers must not be able to
+//! tell the two apart.
 
 use tokio::time::sleep;
 
 use super::*;
 
-/// A request with a key, as it is sent.
+/// Builds a raw HTTP POST request authenticated with `key`.
 fn post_request(path: &str, key: &str, extra_headers: &str, body: &str) -> String {
     let len = body.len();
     format!(
@@ -13,7 +14,7 @@ fn post_request(path: &str, key: &str, extra_headers: &str, body: &str) -> Strin
     )
 }
 
-/// One that tells everybody a number.
+/// Builds a request that broadcasts `number`.
 fn broadcast_request(number: usize, extra_headers: &str) -> String {
     let emit = json!({"broadcast": true, "event": "e", "data": number});
     post_request("/api/v1/emit", API_KEY, extra_headers, &emit.to_string())
@@ -28,14 +29,15 @@ async fn round_trip(http: &mut RawHttp, request: &str) -> Response {
     http.response().await.expect("it is answered")
 }
 
-/// A connection that hyper has.
+/// Opens a connection and hands it to hyper by sending a request that the fast path does not
+/// handle.
 async fn hyper_connection(node: &RunningNode) -> RawHttp {
     let mut http = RawHttp::connect(node.private()).await;
     assert_eq!(http.request("GET", "/health", &[], b"").await.status, 200);
     http
 }
 
-/// Hyper writes the date last.
+/// Detects a response from hyper, which writes the `Date` header last.
 fn is_from_hyper(response: &Response) -> bool {
     response.headers.last().is_some_and(|it| it.0 == "date")
 }
@@ -156,7 +158,7 @@ async fn link_upgrade_can_follow_fast_path_request() {
          Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     );
-    // Behind it, in the same packet: a binary message that is no list of words.
+    // Pipeline a WebSocket binary frame that is not a valid list of link messages.
     let bytes = [
         (broadcast_request(1, "") + &link).as_bytes(),
         b"\x82\x81\0\0\0\0x",

@@ -1,4 +1,4 @@
-//! Headers that all routes of the private API treat alike.
+//! Tests for request headers that all private API routes handle the same way.
 
 use tokio::io::AsyncReadExt;
 
@@ -36,7 +36,7 @@ async fn idempotency_key_applies_to_every_emit_route() {
     }
 }
 
-/// RFC 9110, section 10.1.1.
+/// Covers `Expect: 100-continue` (RFC 9110, section 10.1.1).
 #[tokio::test]
 async fn stream_sends_100_continue_and_rejects_gzip() {
     let node = Node::new().start().await;

@@ -1,4 +1,4 @@
-//! HTTP itself: forms, sizes, connections that are kept.
+//! Tests for HTTP-level errors: unknown routes, oversized bodies, keep-alive and draining.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Emits with an idempotency key that come again.
+//! Tests for the idempotency cache, which deduplicates emits by id.
 
 use super::*;
 
@@ -29,7 +29,7 @@ async fn duplicate_of_emit_with_ack_waits_for_original() {
     });
     let send_ack = async {
         let event = alice.expect("ask").await;
-        // Time for the repeat to come.
+        // Give the duplicate request time to arrive.
         tokio::time::sleep(Duration::from_millis(200)).await;
         alice
             .ack(event.id.expect("an answer is wanted"), json!([7]))

@@ -1,4 +1,4 @@
-//! Rooms, sockets and users, page by page.
+//! Tests for the paginated routes that list rooms, sockets and users.
 
 use super::*;
 

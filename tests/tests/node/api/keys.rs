@@ -1,4 +1,4 @@
-//! What a key opens, and what becomes of one that is revoked.
+//! Tests for API key scopes, revocation and brute-force protection.
 
 use super::*;
 

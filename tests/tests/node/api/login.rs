@@ -1,4 +1,4 @@
-//! Login and logout on the public listener.
+//! Tests for login and logout on the public listener.
 
 use super::*;
 

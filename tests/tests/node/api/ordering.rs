@@ -1,8 +1,8 @@
-//! The order of emits.
+//! Tests for the ordering of streamed emits.
 
 use super::*;
 
-/// Lines to one room and lines to two have one order in the room they share.
+/// Emits to one room and emits to two rooms keep a single order in the room that they share.
 #[tokio::test]
 async fn stream_keeps_order_across_overlapping_room_sets() {
     let node = Node::new().start().await;

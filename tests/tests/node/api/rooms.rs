@@ -1,4 +1,4 @@
-//! Joining and leaving by an operator.
+//! Tests for joining and leaving rooms through the API.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Sessions, made and ended by a backend.
+//! Tests for creating and deleting sessions through the API.
 
 use super::*;
 

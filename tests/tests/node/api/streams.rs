@@ -1,4 +1,4 @@
-//! Emits line by line.
+//! Tests for the streaming emit route, which takes one emit per line.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -1,4 +1,4 @@
-//! The emits of the trading profile.
+//! Tests for the trading profile's emit routes (portfolio, trades and quotes).
 
 use super::*;
 

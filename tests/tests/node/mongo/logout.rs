@@ -1,4 +1,4 @@
-//! A session that ends in MongoDB closes its sockets within two seconds.
+//! Tests that ending a session in MongoDB closes its sockets within two seconds.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,11 @@ use super::support::{
     wait_for_mongodb_health,
 };
 
-/// What is promised.
+/// Documented maximum time from logout to disconnect.
 const MAX_LOGOUT_DELAY: Duration = Duration::from_secs(2);
 
-/// The time counts from MongoDB's answer to the change: how long that takes is not the node's doing.
+/// Asserts that `client` is disconnected within `MAX_LOGOUT_DELAY`. Call it after MongoDB has
+/// acknowledged the change, so that write latency is not counted.
 async fn expect_disconnect(client: &mut SioClient) {
     let start = Instant::now();
     assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
@@ -30,7 +31,6 @@ async fn expect_disconnect(client: &mut SioClient) {
     assert!(took < MAX_LOGOUT_DELAY, "it took {took:?}");
 }
 
-/// A session is deleted, which ends its client.
 async fn delete_and_expect_disconnect(client: &mut SioClient, database: &Database, session: &str) {
     delete_session(database, session).await;
     expect_disconnect(client).await;
@@ -45,7 +45,7 @@ async fn express_logout_closes_only_its_sockets() {
     let (alice, other) = (express.login("alice").await, express.login("alice").await);
     let mut client = node.connect(&alice.session).await;
     let mut others = node.connect(&other.session).await;
-    // A visit moves the end and closes nothing.
+    // A visit extends the session and closes nothing.
     express.touch_session(&alice).await;
     client.assert_silent_for(SILENCE_PERIOD).await;
     express.logout(&alice).await;
@@ -77,7 +77,7 @@ async fn standalone_server_detects_logout_by_polling() {
     assert!(message.to_string().contains("no replica set"), "{message}");
     delete_and_expect_disconnect(&mut client, &database, "a").await;
     assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
-    // Another user's login under the same session is not bob's.
+    // Reusing the session id for another user ends Bob's session.
     store_session(&database, "b", "mallory").await;
     expect_disconnect(&mut bob_client).await;
     embedded.assert_silent_for(SILENCE_PERIOD).await;
@@ -121,7 +121,8 @@ async fn session_expiry_and_extension_are_tracked() {
     longer.assert_silent_for(Duration::from_secs(1)).await;
 }
 
-/// Many more changes at once than may wait, and most of sessions that nobody here lives under.
+/// The bulk update overflows the node's change queue, mostly with sessions that have no socket
+/// here.
 #[tokio::test]
 async fn logouts_are_detected_during_and_after_bulk_update() {
     let (database, node) = start_with_shared_mongod().await;
@@ -205,7 +206,7 @@ async fn resumed_change_stream_misses_no_logout() {
     let (mongod, database, node, [alice, _]) = start_with_existing_sessions().await;
     let mut client = node.connect(&alice).await;
     let rounds = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
-    // The stream can be neither read nor opened while alice logs out.
+    // The change stream can be neither read nor reopened while Alice logs out.
     mongod
         .fail(FailPoint::commands(["getMore", "aggregate"]).close_connection())
         .await;
@@ -214,7 +215,7 @@ async fn resumed_change_stream_misses_no_logout() {
     client.assert_silent_for(SILENCE_PERIOD).await;
     mongod.clear_fail_point().await;
     expect_disconnect(&mut client).await;
-    // It went on from its place: nobody's session was looked at in its stead.
+    // The stream resumed from its token, so no full recheck was needed.
     let after = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
     assert_eq!(after, rounds);
 }
@@ -225,7 +226,7 @@ async fn lost_resume_token_rechecks_all_sessions() {
     let (_, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
     let mut others = node.connect(&bob).await;
     let rounds = metric_value(&node, "tidings_mongodb_session_rounds_total").await;
-    // ChangeStreamHistoryLost, whenever the stream is read or opened.
+    // Fail every `getMore` with ChangeStreamHistoryLost.
     mongod
         .fail(FailPoint::commands(["getMore"]).with_code(286))
         .await;
@@ -258,7 +259,7 @@ async fn falls_back_to_polling_without_change_stream_privilege() {
 async fn falls_back_to_polling_when_change_streams_are_rejected() {
     let mongod = Mongod::replica_set().await;
     let database = mongod.database("app").await;
-    // Atlas' small tiers, and a position that is not there any more.
+    // Error codes for Atlas' small tiers and for a lost oplog position.
     for code in [8000, 136] {
         let refused = FailPoint::commands(["aggregate"]).with_code(code);
         mongod.fail(refused).await;
@@ -271,7 +272,7 @@ async fn falls_back_to_polling_when_change_streams_are_rejected() {
     }
 }
 
-/// The primary takes writes, and change streams wait for the secondary.
+/// The primary still accepts writes, but change streams stall until the secondary catches up.
 #[tokio::test]
 async fn logout_is_detected_while_majority_lags() {
     let [mongod, mut secondary, _arbiter] = Mongod::with_arbiter().await;
@@ -287,7 +288,8 @@ async fn logout_is_detected_while_majority_lags() {
     delete_and_expect_disconnect(&mut others, &database, "b").await;
 }
 
-/// While the shards are being told whose a session is, a client is asked to come again.
+/// Connects, retrying while the node closes connections because the session's new owner is still
+/// propagating to the shards.
 async fn connect_with_retry(node: &RunningNode, session: &SessionCreds) -> SioClient {
     let start = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! `tidings migrate`: indexes that are needed, once, and by one at a time.
+//! Tests for `tidings migrate`, which creates the required indexes idempotently and under a lock.
 
 use mongodb::bson::{Document, doc};
 use mongodb::{Database, IndexModel};
@@ -14,7 +14,7 @@ async fn indexes(database: &Database, collection: &str) -> Vec<String> {
 async fn migrate_creates_missing_indexes_and_reports_existing() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
-    // A busy MongoDB takes long to make a collection.
+    // Creating a collection can be slow on a busy MongoDB.
     let node = Node::new()
         .config("mongodb.uri", mongo.uri())
         .config("mongodb.timeout", "15s");
@@ -28,7 +28,7 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
     );
     assert!(indexes(&database, "trades").await.is_empty());
 
-    // Two at once, of which one waits.
+    // Run two migrations concurrently. One waits for the other.
     let (first, second) = std::thread::scope(|scope| {
         let migrate = || node.command(&["migrate"], "");
         let other = scope.spawn(migrate);
@@ -76,8 +76,8 @@ async fn migrate_reports_unconfigured_or_unreachable_mongodb() {
     assert_eq!(status.code(), Some(69), "{error}");
 }
 
-/// It makes nothing in the collection of sessions, so it needs no right to it; and whose collections a
-/// node may not read is said once.
+/// `migrate` creates nothing in the sessions collection, so it needs no index privileges there.
+/// Also checks that an unreadable collection is logged only once.
 #[tokio::test]
 async fn migrate_needs_no_index_privilege_on_sessions() {
     let mongod = Mongod::with_users().await;

@@ -1,5 +1,5 @@
-//! MongoDB that is away, slow or refusing costs nobody anything who does not need it, is told of,
-//! and is found to be well again by itself.
+//! Tests with MongoDB down, slow or rejecting requests. Clients that do not need it are unaffected,
+//! the outage is reported, and the node recovers by itself.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use super::support::{
 };
 use tidings_tests::node::SessionCreds;
 
-/// What everybody has who does not need MongoDB just now: a socket stays, and gets events at once.
+/// Asserts that a connected client still receives events promptly.
 async fn assert_not_blocked(node: &RunningNode, client: &mut tidings_tests::SioClient) {
     let start = Instant::now();
     node.emit(json!({"broadcast": true, "event": "still here", "args": [1]}))
@@ -25,7 +25,7 @@ async fn assert_not_blocked(node: &RunningNode, client: &mut tidings_tests::SioC
     assert_within(Duration::from_secs(1), start);
 }
 
-/// A session connects before its client's patience is over, as it comes again and again.
+/// Retries until `session` connects, as a reconnecting client would.
 async fn wait_until_connectable(node: &RunningNode, session: &SessionCreds) {
     eventually("it connects by itself", async || {
         node.client().auth(session.auth()).connect().await.is_ok()
@@ -56,7 +56,7 @@ async fn node_starts_without_mongodb_and_reports_outage() {
 async fn mongodb_crash_affects_only_uncached_sessions() {
     let mut mongod = Mongod::replica_set().await;
     let database = mongod.database("app").await;
-    // What is known is old at once.
+    // Make cached sessions go stale immediately.
     let node = node_with_mongodb(&mongod.uri("app")).config("session.cache", "1ms");
     let mut node = node.config("session.recheck", "1ms").start().await;
     let (alice, bob, mut client) = log_in_alice_and_bob(&node, &database).await;
@@ -77,7 +77,7 @@ async fn mongodb_crash_affects_only_uncached_sessions() {
     );
     assert!(unreachable.await >= 1.0);
     drop(client);
-    // What is known is so after a restart of the node, too.
+    // The session cache survives a restart of the node.
     node.restart().await;
     let mut client = node.connect(&alice).await;
     mongod.start_again().await;
@@ -102,7 +102,7 @@ async fn slow_mongodb_times_out_without_blocking_others() {
     let (_, ()) = tokio::join!(refused, assert_not_blocked(&node, &mut client));
     assert_within(Duration::from_secs(3), start);
     node.connect(&alice).await;
-    // Pings are answered all the while.
+    // MongoDB still answers pings, so only the slow queries can mark it degraded.
     wait_for_mongodb_health(&node, false).await;
     let message = mongodb_health(&node).await["message"].to_string();
     assert!(message.contains("no answer within 500ms"), "{message}");
@@ -134,7 +134,7 @@ async fn frozen_mongodb_is_detected_and_recovers() {
 async fn server_errors_do_not_invalidate_sessions() {
     let (mongod, database, node) = start_with_own_mongod().await;
     let bob = store_session(&database, "b", "bob").await;
-    // ShutdownInProgress, and InternalError.
+    // Error codes ShutdownInProgress and InternalError.
     for code in [91, 1] {
         mongod
             .fail(FailPoint::commands(["find"]).with_code(code))
@@ -203,7 +203,7 @@ async fn malformed_session_is_reported_until_fixed() {
     let message = mongodb_health(&node).await["message"].to_string();
     assert!(message.contains("user id is neither text"), "{message}");
     assert_eq!(node_status(&node).await, "degraded");
-    // A change that is noticed meanwhile reads it once more.
+    // A change event can cause extra reads, so this is a lower bound.
     let malformed = metric_value(&node, "tidings_mongodb_sessions_malformed_total").await;
     assert!(malformed >= 3.0, "{malformed}");
     store_session(&database, "b", "bob").await;
@@ -211,12 +211,12 @@ async fn malformed_session_is_reported_until_fixed() {
     wait_for_mongodb_health(&node, true).await;
 }
 
-/// More than operations are done at once; each is another's session, so each is a read.
+/// Each user needs a separate read, and together they exceed the limit on concurrent operations.
 #[tokio::test]
 async fn thousand_simultaneous_users_all_connect() {
     let mongo = Mongod::shared().await;
     let database = mongo.database();
-    // They are read one by one, by a debug build among other tests.
+    // Allow for a debug build that shares the machine with other tests.
     let node = node_with_mongodb(mongo.uri()).config("mongodb.timeout", "10s");
     let node = node.start().await;
     wait_for_logout_detection(&node, "changeStream").await;
@@ -249,7 +249,7 @@ async fn thousand_simultaneous_users_all_connect() {
     assert_eq!(metric_value(&node, busy).await, 0.0);
 }
 
-/// The whole of it stands in the connection string: whom to trust, and who this is.
+/// The CA file and the credentials both come from the connection string.
 #[tokio::test]
 async fn tls_connection_requires_trusted_certificate() {
     let mongod = Mongod::with_users_over_tls().await;
@@ -261,7 +261,7 @@ async fn tls_connection_requires_trusted_certificate() {
     let alice = store_session(&database, "a", "alice").await;
     let uri = mongod.uri("app");
     let uri = uri.replace("mongodb://", "mongodb://tidings:its-password@");
-    // Handshake and login take long on a busy machine.
+    // The TLS handshake and authentication are slow on a busy machine.
     let node = node_with_mongodb(&uri)
         .config("mongodb.timeout", "10s")
         .start()

@@ -1,5 +1,5 @@
-//! Streams with filters lose nothing over restarts, elections and bulk writes. MongoDB itself is the
-//! oracle of what matches.
+//! Tests that filtered change streams lose nothing across restarts, elections and bulk writes.
+//! MongoDB's own queries are the oracle for what a filter matches.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ async fn start(uri: &str, stream: &str, database: &Database) -> RunningNode {
     node
 }
 
-/// Waits for the last of these ids; then the room has exactly them, in order.
+/// Waits for the last of the `expected` ids, then asserts that the room's history holds exactly
+/// those ids, in order.
 async fn expect_emitted_ids(node: &RunningNode, expected: &[i64]) {
     let ids = async || {
         let history = node
@@ -54,7 +55,7 @@ async fn expect_emitted_ids(node: &RunningNode, expected: &[i64]) {
 async fn set_status(database: &Database, filter: Document, status: &str) {
     let trades = database.collection::<Document>("trades");
     let change = doc! { "$set": { "status": status } };
-    // An election may interrupt it; to repeat it changes nothing.
+    // An election may interrupt the update. It is idempotent, so retry.
     eventually_within(STREAM_TIMEOUT, "MongoDB writes", async || {
         let written = trades.update_many(filter.clone(), change.clone()).await;
         written.is_ok()
@@ -62,7 +63,8 @@ async fn set_status(database: &Database, filter: Document, status: &str) {
     .await;
 }
 
-/// MongoDB cannot resume after a change that its pipeline no longer passes: SERVER-67677.
+/// MongoDB cannot resume after a change that the stream's pipeline no longer matches
+/// (SERVER-67677).
 #[tokio::test]
 async fn no_change_is_lost_across_elections_restarts_and_bulk_writes() {
     let members = Mongod::three_members().await;
@@ -71,7 +73,7 @@ async fn no_change_is_lost_across_elections_restarts_and_bulk_writes() {
     let client = mongodb::Client::with_uri_str(&uri).await;
     let database = client.expect("a client").database("app");
     insert_documents(&database, "trades", (0..2_000).map(|n| doc! { "_id": n })).await;
-    // None of an application's options disables a stream.
+    // Options in the application's connection string must not break the stream.
     let options =
         "compressors=zlib&w=0&readConcernLevel=linearizable&readPreference=secondary&maxPoolSize=1";
     let stream = stream("update", "status=executed");
@@ -115,7 +117,7 @@ async fn stream_resumes_from_change_excluded_by_new_filter() {
     insert_documents(&database, "trades", [trade(1)]).await;
     expect_emitted_ids(&node, &[1]).await;
     assert!(node.term().await.success(), "{}", node.log());
-    // As if the node had stopped right after that change.
+    // Store the resume token as if the node had stopped right after that change.
     let token = inserts
         .try_next()
         .await
@@ -133,7 +135,8 @@ async fn stream_resumes_from_change_excluded_by_new_filter() {
     expect_emitted_ids(&node, &[1, 2]).await;
 }
 
-/// The fail point stands for a long search through other writes: the operation runs, and is silent.
+/// The fail point simulates a long scan over unrelated writes, during which `getMore` runs but
+/// returns nothing.
 #[tokio::test]
 async fn slow_get_more_is_awaited_and_reported_as_lag() {
     let mongod = Mongod::replica_set().await;

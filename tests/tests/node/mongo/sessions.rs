@@ -1,4 +1,4 @@
-//! The sessions that Express wrote are the sessions that sockets are checked against.
+//! Tests that clients can authenticate with the sessions that Express stores in MongoDB.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use super::support::{
 
 const SESSION_READS_METRIC: &str = "tidings_mongodb_sessions_total{source=\"read\"}";
 
-/// A login of the application opens a socket by `auth` and by the cookie alone, and the wrong user
-/// does not.
+/// Asserts that an Express login can connect through `auth` and through its cookie alone, and that
+/// a wrong user id is rejected.
 async fn assert_express_login_works(node: Node, uri: &str, args: &[&str]) {
     let (node, express) = tokio::join!(node.start(), ExpressApp::start(uri, args));
     let alice = express.login("alice").await;
@@ -92,7 +92,7 @@ async fn old_cookie_secret_works_until_removed() {
     assert_eq!(error["data"]["code"], "invalid_session");
 }
 
-/// `JSON.stringify` writes the end of a text that was cut within an emoji as `\ud83d`.
+/// `JSON.stringify` encodes a string truncated inside an emoji with the lone surrogate `\ud83d`.
 #[tokio::test]
 async fn unusual_json_in_session_data_is_ignored() {
     let (database, node) = start_with_shared_mongod().await;
@@ -140,7 +140,8 @@ async fn embedded_sessions_take_precedence_over_mongodb() {
 #[tokio::test]
 async fn thousand_connects_with_one_session_read_once() {
     let mongo = Mongod::shared().await;
-    // Before the node follows changes: told of this one after its first read, it rightly reads again.
+    // Store the session before the change stream starts, or its change event could cause a second
+    // read.
     let alice = store_session(&mongo.database(), "a", "alice").await;
     let node = node_with_mongodb(mongo.uri()).start().await;
     wait_for_logout_detection(&node, "changeStream").await;

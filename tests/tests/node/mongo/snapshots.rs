@@ -1,4 +1,5 @@
-//! A subscription is answered with what MongoDB holds, and nothing is missing behind it.
+//! Tests for subscription snapshots read from MongoDB, and that no event is lost between a snapshot
+//! and live delivery.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tidings_tests::{EngineWs, Mongod, Node, SILENCE_PERIOD};
 
 use super::support::{insert_documents, wait_for_mongodb_health};
 
-/// A node that limits nobody.
+/// Returns a node with MongoDB and no event rate limit.
 fn node(uri: &str) -> Node {
     Node::new()
         .config("mongodb.uri", uri)
@@ -85,7 +86,7 @@ snapshot.sort = ["-size"]
     assert_eq!(ack["error"]["code"], "invalid_params", "{ack}");
 }
 
-/// The whole way is slow here; what happens meanwhile comes after the answer.
+/// Slows down the snapshot query, so that events are emitted while it runs.
 #[tokio::test]
 async fn snapshot_precedes_events_emitted_during_read() {
     let mongod = Mongod::replica_set().await;
@@ -116,7 +117,7 @@ async fn snapshot_precedes_events_emitted_during_read() {
     mongod.clear_fail_point().await;
 }
 
-/// Writes to MongoDB and emits, one after the other, while clients subscribe.
+/// Writes each trade to MongoDB and then emits it, while clients subscribe concurrently.
 #[tokio::test]
 async fn no_gap_between_snapshot_and_later_events() {
     const TRADES: i32 = 120;
@@ -177,18 +178,18 @@ async fn failed_snapshot_rolls_back_subscription() {
     node.post_trade("alice", json!({"n": 1})).await;
     alice.assert_silent_for(SILENCE_PERIOD).await;
     mongod.clear_fail_point().await;
-    // The failed one is not counted.
+    // The failed subscription does not count against the limit.
     alice.subscribe("portfolio", Value::Null).await;
     wait_for_mongodb_health(&node, true).await;
 
-    // A server that hangs costs its deadline, and only those who ask it.
+    // With a hung server, only the subscriber waits, and only until the deadline.
     mongod.freeze();
     let request = alice.call("subscribe:portfolio", Value::Null);
     let ack = tokio::time::timeout(Duration::from_secs(5), request).await;
     let ack = ack.expect("there is a deadline");
     assert_eq!(ack["error"]["code"], "unavailable", "{ack}");
     mongod.thaw();
-    // It had been subscribed to before, and still is.
+    // The earlier subscription to this channel is still active.
     let cash = json!({"cash": 1});
     node.post("users/alice/portfolio", cash).await;
     alice.expect("portfolio:updated").await;
@@ -207,7 +208,7 @@ async fn oversized_snapshot_is_rejected() {
     assert_eq!(ack["ok"], true, "it is still there: {ack}");
 }
 
-/// Mongoose stores a reference to a user as an ObjectId.
+/// Mongoose stores user references as ObjectIds.
 #[tokio::test]
 async fn snapshot_matches_object_id_and_numeric_user_ids() {
     let mongo = Mongod::shared().await;

@@ -1,4 +1,5 @@
-//! A user's own list in MongoDB, such as a watchlist: subscribed to at connect, or when asked for.
+//! Tests for per-user lists in MongoDB, such as watchlists, which are subscribed to on connect or
+//! on request.
 
 use std::time::{Duration, Instant};
 
@@ -54,7 +55,7 @@ async fn stored_list_is_joined_on_connect() {
     }
     let event = alice.expect("watchlist:quote").await;
     assert_eq!(event.arg()["symbol"], "TSLA", "{event:?}");
-    // It is as if it had asked: it may leave, and that counts.
+    // Automatic subscriptions can be removed like explicit ones.
     let ack = alice
         .call("unsubscribe:watchlist", json!({"symbol": "TSLA"}))
         .await;
@@ -93,7 +94,7 @@ field = "items.on"
     let emit = json!({"room": "thing:a", "event": "moved", "args": [1]});
     node.emit(emit).await;
     alice.expect("moved").await;
-    // A list that is named is not asked for.
+    // An explicit list, even an empty one, is not replaced by the stored list.
     let ack = alice.call("subscribe:things", json!({"ons": []})).await;
     assert_eq!(ack["error"]["code"], "invalid_params", "{ack}");
 }

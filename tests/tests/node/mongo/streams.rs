@@ -1,4 +1,5 @@
-//! Changes in MongoDB become events: each once, in order, whoever stops in between.
+//! Tests that MongoDB changes become events exactly once and in order, across restarts of the node
+//! or MongoDB.
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ fn node(uri: &str) -> Node {
         .tables(STREAMS_CONFIG)
 }
 
-/// Waits until the node reads all streams, each from a place that is written down.
+/// Waits until the node is reading both streams and has persisted a resume token for each.
 async fn wait_until_streaming(node: &RunningNode, database: &Database) {
     let rows = database.collection::<Document>("tidings_leases");
     eventually("the streams are read", async || {
@@ -169,7 +170,7 @@ async fn lost_change_history_is_reported() {
     wait_until_streaming(&node, &database).await;
     assert_eq!(node_status(&node).await, "ok");
     assert!(node.term().await.success(), "{}", node.log());
-    // ChangeStreamHistoryLost
+    // Error 286 is ChangeStreamHistoryLost.
     mongod
         .fail(FailPoint::commands(["aggregate"]).with_code(286))
         .await;
@@ -181,7 +182,7 @@ async fn lost_change_history_is_reported() {
     assert!(node.log().contains("changes were missed"), "{}", node.log());
     mongod.clear_fail_point().await;
     let mut alice = alice(&node).await;
-    // It goes on from the moment at which it is opened again.
+    // The stream restarts from the present, so keep inserting until a change gets through.
     for n in 0..100 {
         insert_trade(&database, n).await;
         if stream_health(&node, "executed").await["emitted"] != 0 {
@@ -199,7 +200,8 @@ async fn lost_change_history_is_reported() {
     assert!(row.await.expect("MongoDB reads").is_some());
 }
 
-/// With the document and what was changed of it, an event would be larger than MongoDB can tell.
+/// A change event with both the full document and its update description would exceed MongoDB's
+/// size limit.
 #[tokio::test]
 async fn large_documents_do_not_block_stream() {
     let mongo = Mongod::shared().await;
@@ -247,7 +249,7 @@ async fn standalone_server_is_reported_once_per_stream() {
         node.log().matches("the stream cannot be read").count() == 2
     })
     .await;
-    // Longer than a stream that broke would wait.
+    // Wait longer than the retry delay of a broken stream.
     tokio::time::sleep(Duration::from_secs(2)).await;
     for name in ["executed", "portfolios"] {
         assert_eq!(stream_health(&node, name).await["reading"], false);

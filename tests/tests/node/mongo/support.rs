@@ -1,4 +1,4 @@
-//! What tests with MongoDB have in common.
+//! Shared helpers for the MongoDB tests.
 
 use std::time::{Duration, SystemTime};
 
@@ -9,7 +9,7 @@ use tidings_tests::node::SessionCreds;
 use tidings_tests::sio::ConnectFailure;
 use tidings_tests::{Mongod, Node, RunningNode, SioClient, eventually};
 
-/// A node beside an application that keeps its logins there.
+/// Returns a node configured to check sessions in the Express application's MongoDB.
 pub(crate) fn node_with_mongodb(uri: &str) -> Node {
     Node::new().config("mongodb.uri", uri).config(
         "auth.secrets",
@@ -17,14 +17,14 @@ pub(crate) fn node_with_mongodb(uri: &str) -> Node {
     )
 }
 
-/// A database on the server that all tests share, and a node beside it.
+/// Starts a node on a fresh database of the MongoDB server that all tests share.
 pub(crate) async fn start_with_shared_mongod() -> (Database, RunningNode) {
     let mongo = Mongod::shared().await;
     let node = node_with_mongodb(mongo.uri()).start().await;
     (mongo.database(), node)
 }
 
-/// A replica set that a test may treat badly, its database, and a node beside it.
+/// Starts a node on a dedicated replica set, which the test may kill or inject faults into.
 pub(crate) async fn start_with_own_mongod() -> (Mongod, Database, RunningNode) {
     let mongod = Mongod::replica_set().await;
     let database = mongod.database("app").await;
@@ -32,8 +32,8 @@ pub(crate) async fn start_with_own_mongod() -> (Mongod, Database, RunningNode) {
     (mongod, database, node)
 }
 
-/// The same, with sessions of Alice and Bob that are older than the node's change stream. Told of a session's
-/// storing only after its first read, a node reads it again.
+/// Like `start_with_own_mongod`, with sessions for Alice and Bob that predate the node's change
+/// stream. This avoids the second read that a late change event would cause.
 pub(crate) async fn start_with_existing_sessions()
 -> (Mongod, Database, RunningNode, [SessionCreds; 2]) {
     let mongod = Mongod::replica_set().await;
@@ -45,7 +45,7 @@ pub(crate) async fn start_with_existing_sessions()
     (mongod, database, node, [alice, bob])
 }
 
-/// Alice and Bob have sessions, and Alice's client is connected; the node hears of logouts at once.
+/// Waits for the change stream, stores sessions for Alice and Bob, and connects Alice.
 pub(crate) async fn log_in_alice_and_bob(
     node: &RunningNode,
     database: &Database,
@@ -57,12 +57,12 @@ pub(crate) async fn log_in_alice_and_bob(
     (alice, bob, client)
 }
 
-/// Stores a session as connect-mongo does, good for an hour.
+/// Stores a session in connect-mongo's format, valid for one hour.
 pub(crate) async fn store_session(database: &Database, id: &str, user: &str) -> SessionCreds {
     store_session_with_ttl(database, id, user, Duration::from_secs(3600)).await
 }
 
-/// Stores a session that lasts so long.
+/// Stores a session that expires after `ttl`.
 pub(crate) async fn store_session_with_ttl(
     database: &Database,
     id: &str,
@@ -82,7 +82,6 @@ pub(crate) async fn store_session_with_ttl(
     }
 }
 
-/// Writes new documents to a collection.
 pub(crate) async fn insert_documents(
     database: &Database,
     collection: &str,
@@ -92,7 +91,7 @@ pub(crate) async fn insert_documents(
     result.expect("MongoDB writes");
 }
 
-/// Stores a document of a session as it is.
+/// Inserts or replaces a raw session document.
 pub(crate) async fn upsert_session(database: &Database, document: Document) {
     let sessions = database.collection::<Document>("sessions");
     let id = doc! { "_id": document.get("_id") };
@@ -107,19 +106,19 @@ pub(crate) async fn delete_session(database: &Database, id: &str) {
     assert_eq!(result.expect("a session can be deleted").deleted_count, 1);
 }
 
-/// MongoDB in detailed health.
+/// Returns the `mongodb` section of the detailed health report.
 pub(crate) async fn mongodb_health(node: &RunningNode) -> Value {
     let health = node.health().await;
     health["mongodb"].clone()
 }
 
-/// The node's status.
+/// Returns the overall status from `/health`.
 pub(crate) async fn node_status(node: &RunningNode) -> Value {
     let health = node.get("/health").await;
     health["status"].clone()
 }
 
-/// Waits until MongoDB is seen to be well, or not.
+/// Waits until the node reports MongoDB as `ok` (if `healthy`) or `degraded`.
 pub(crate) async fn wait_for_mongodb_health(node: &RunningNode, healthy: bool) {
     let expected = if healthy { "ok" } else { "degraded" };
     let description = format!("MongoDB is {expected}");
@@ -129,7 +128,7 @@ pub(crate) async fn wait_for_mongodb_health(node: &RunningNode, healthy: bool) {
     .await;
 }
 
-/// Waits until logouts are noticed in this way.
+/// Waits until the node detects logouts by `method`: `changeStream`, `recheck` or `nothing`.
 pub(crate) async fn wait_for_logout_detection(node: &RunningNode, method: &str) {
     let description = format!("logouts are noticed by {method}");
     eventually(&description, async || {
@@ -138,7 +137,7 @@ pub(crate) async fn wait_for_logout_detection(node: &RunningNode, method: &str) 
     .await;
 }
 
-/// A figure of the metrics, with its labels if it has any.
+/// Returns the value of a metric. `name` includes the labels, if any.
 pub(crate) async fn metric_value(node: &RunningNode, name: &str) -> f64 {
     let text = node.metrics().await;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
@@ -146,13 +145,13 @@ pub(crate) async fn metric_value(node: &RunningNode, name: &str) -> f64 {
     value.trim().parse().expect("a figure is a number")
 }
 
-/// Why a session is refused for good.
+/// Returns the code of the CONNECT_ERROR with which `session` is rejected.
 pub(crate) async fn connect_error_code(node: &RunningNode, session: &SessionCreds) -> String {
     let error = node.client().auth(session.auth()).connect_error().await;
     error["data"]["code"].as_str().expect("a code").to_owned()
 }
 
-/// A session cannot be checked: the client may come again.
+/// Asserts that the connection is closed without a CONNECT_ERROR, so that the client would retry.
 pub(crate) async fn assert_connect_unavailable(node: &RunningNode, session: &SessionCreds) {
     match node.client().auth(session.auth()).connect().await {
         Err(ConnectFailure::Closed(_)) => {}

@@ -1,4 +1,4 @@
-//! What checking sessions in MongoDB costs: printed, to be looked at.
+//! Measures the connect rate with sessions in MongoDB, and prints the result.
 
 use std::time::Instant;
 
@@ -11,7 +11,6 @@ use super::support::{metric_value, node_with_mongodb, store_session, wait_for_lo
 
 const USERS: usize = 1000;
 
-/// Connects under way at once.
 const CONNECT_CONCURRENCY: usize = 32;
 
 async fn connects_per_second(node: &RunningNode, sessions: &[SessionCreds]) -> f64 {
@@ -34,7 +33,8 @@ async fn measure_connect_rate_with_cold_and_warm_cache() {
         let user = format!("user-{number}");
         sessions.push(store_session(&database, &format!("session-{number}"), &user).await);
     }
-    // Only now: a session whose change is told after its first read is read again.
+    // Start the node only now. A change event that arrives after a session's first read would cause
+    // a second read.
     let node = node_with_mongodb(mongo.uri()).start().await;
     wait_for_logout_detection(&node, "changeStream").await;
     let read = "tidings_mongodb_sessions_total{source=\"read\"}";

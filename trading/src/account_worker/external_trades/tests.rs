@@ -42,8 +42,8 @@ fn notify_all(log: &mut FillLog) -> Vec<ExternalTrade> {
     std::iter::from_fn(next).collect()
 }
 
-/// Fills reach the lists of orders and the record of fills at any delay, and the process crashes at
-/// any point, also between two of its writes.
+/// Fills reach the order list and the fill list with arbitrary delays, and the process crashes at
+/// any point, including between two writes.
 #[test]
 fn each_share_is_reported_once_across_sources() {
     for seed in 0..20 {
@@ -118,7 +118,7 @@ fn listed_orders_yield_trades_in_broker_time_except_spreads() {
     assert_eq!(times, [START_MS + 1, START_MS + 2]);
 }
 
-/// The two files are as d454573 wrote them after it had reported 4 shares of an order.
+/// The two files are as commit d454573 wrote them after reporting 4 shares of an order.
 #[test]
 fn upgrade_does_not_repeat_reported_trades() {
     let dir = tempfile::tempdir().unwrap();
@@ -155,7 +155,7 @@ fn multi_day_total_is_deferred_until_fills_are_read() {
     }
 }
 
-/// Schwab's times have whole seconds.
+/// Schwab's timestamps have a resolution of one second.
 #[test]
 fn fill_in_baseline_second_is_new_unless_in_baseline() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,26 +1,27 @@
-//! PURE: when a position is closed, and when it is left as it is.
+//! PURE: decides whether a flatten job closes a position, waits, or leaves it open.
 
 use crate::{
     broker::Position,
     order::{Order, OrderState},
 };
 
-/// The broker's positions may be so far behind its fills, in ms.
+/// Time for which the broker's positions may lag behind its fills.
 const POSITION_LAG_MS: u64 = 10_000;
-/// An order that the broker has rejected is sent so often in all: shares are free a moment after a cancel.
+/// Maximum attempts at a closing order that the broker rejects. Shares are released only shortly
+/// after a cancel.
 const MAX_CLOSE_ATTEMPTS: u32 = 4;
 
-/// What is to be done about a position.
+/// Next step for one position.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CloseDecision {
-    /// Sends the order of this number.
+    /// Send the closing order with this attempt number.
     Close(u32),
     Wait(String),
-    /// It stays.
+    /// Give up on the position, for this reason.
     KeepOpen(String),
 }
 
-/// The id of an order that closes a position.
+/// Returns the deterministic id of a closing order.
 pub(super) fn closing_order_id(prefix: &str, symbol: &str, attempt: u32) -> String {
     match attempt {
         1 => format!("{prefix}{symbol}"),
@@ -28,7 +29,8 @@ pub(super) fn closing_order_id(prefix: &str, symbol: &str, attempt: u32) -> Stri
     }
 }
 
-/// Decides about a position in whose symbol nothing else is open; `orders` are all of that symbol.
+/// Decides the next step for a position that has no other open orders. `orders` holds all orders
+/// for its symbol.
 pub(super) fn decide(
     position: &Position,
     orders: &[Order],
@@ -60,7 +62,7 @@ pub(super) fn decide(
         state if !state.is_final() => {
             CloseDecision::Wait(format!("order {} is not filled yet", last.id))
         }
-        // The broker's word that nothing was done.
+        // Retry only after a definite rejection.
         OrderState::Rejected if last.filled.is_zero() && attempt < MAX_CLOSE_ATTEMPTS => {
             CloseDecision::Close(attempt + 1)
         }
@@ -93,7 +95,7 @@ mod tests {
         }
     }
 
-    /// An order for ten shares that was sent at 0, and what the broker said of it at 1.
+    /// Builds an order for ten shares that was sent at time 0, with `event` applied at time 1.
     fn order(id: &str, event: Option<OrderEvent>) -> Order {
         let request = OrderRequest::new("AAPL", Side::Sell, OrderType::Market, 10);
         let mut order = Order::new(id, request, 0);
@@ -129,7 +131,7 @@ mod tests {
             decide_with(&close(None), 60_000),
             CloseDecision::Wait(_)
         ));
-        // Its positions are behind.
+        // The broker's positions lag behind.
         assert!(matches!(
             decide_with(&close(filled(10)), POSITION_LAG_MS),
             CloseDecision::Wait(_)
@@ -138,7 +140,7 @@ mod tests {
             decide_with(&close(filled(10)), POSITION_LAG_MS + 1),
             CloseDecision::KeepOpen(_)
         ));
-        // Nobody knows whether it is there.
+        // The order might still exist at the broker.
         assert!(matches!(
             decide_with(&close(Some(OrderEvent::NotPlaced)), POSITION_LAG_MS + 1),
             CloseDecision::KeepOpen(_)

@@ -1,4 +1,5 @@
-//! PURE: which positions a flattening closes, and which it leaves alone with the orders that protect them.
+//! PURE: plans which positions a flatten job closes, and which it leaves open along with their
+//! protective orders.
 
 use rust_decimal::Decimal;
 
@@ -8,21 +9,22 @@ use crate::{
     order_types::Side,
 };
 
-/// Shares per option contract, unless the broker says otherwise.
+/// Shares per option contract, unless the broker reports otherwise.
 const OPTION_MULTIPLIER: Decimal = Decimal::ONE_HUNDRED;
 
-/// A position, and how much of it is to be closed.
+/// A position and the quantity of it to close.
 #[derive(Debug)]
 pub(super) struct CloseTarget {
     pub(super) position: Position,
-    /// Never negative.
+    /// Quantity to close; never negative.
     pub(super) closable: Decimal,
-    /// Why not all of it can be closed. Its protective orders then stay.
+    /// Reason why the position cannot be closed in full. Its protective orders are then kept.
     pub(super) obstacle: Option<&'static str>,
 }
 
 impl CloseTarget {
-    /// Whether an order would make the position smaller. Without a side, it may.
+    /// Returns whether an order would reduce the position. An order with an unknown side is assumed
+    /// to.
     pub(super) fn is_reduced_by(
         &self,
         symbol: &str,
@@ -35,7 +37,7 @@ impl CloseTarget {
     }
 }
 
-/// Plans for all positions of an account; `lot` is the smallest quantity that its broker trades.
+/// Plans the closing of all positions. `lot` is the smallest quantity that the broker trades.
 pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarget> {
     let target = |position: &Position| {
         let (held, cover) = (
@@ -67,7 +69,8 @@ pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarg
     open.map(target).collect()
 }
 
-/// The shares of a position that cover written options: calls for a long one, puts for a short one.
+/// Returns the shares of a position that cover written options: calls if it is long, puts if it is
+/// short.
 fn option_cover_shares(stock: &Position, positions: &[Position]) -> Decimal {
     let covered = match stock.closing_side() {
         Side::Sell => OptionRight::Call,

@@ -1,4 +1,5 @@
-//! One step of a flattening: looks at the account, cancels orders, and closes what has none left.
+//! One step of a flatten job: reads the account, cancels orders, and closes the positions that have
+//! no open orders left.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -23,14 +24,14 @@ use crate::{
     settings::BrokerName,
 };
 
-/// Interval at which an order that was made elsewhere is canceled again.
+/// Interval between cancel attempts for an external order.
 const CANCEL_INTERVAL: Duration = Duration::from_secs(10);
-/// A position is left alone once its symbol could not be looked up so often.
+/// Number of failed symbol lookups after which a position is left open.
 const MAX_LOOKUPS: u32 = 5;
-/// How long after it was called off a flattening waits for its cancels to take effect, in ms.
+/// Time for which an aborted job waits for its cancels to take effect.
 const CANCEL_TIMEOUT_MS: u64 = 30_000;
 
-/// State that is carried from one step to the next.
+/// In-memory state carried between the steps of a flatten job.
 #[derive(Default)]
 pub(super) struct FlattenProgress {
     held: BTreeMap<String, Decimal>,
@@ -38,11 +39,11 @@ pub(super) struct FlattenProgress {
     failed_lookups: HashMap<String, u32>,
 }
 
-/// The result of a step.
+/// Result of one step.
 pub(super) enum StepStatus {
-    /// The flattening goes on, and waits for this.
+    /// The job continues; the string says what it is waiting for.
     Working(String),
-    /// The flattening is over, with a description of anything that it left.
+    /// The job is finished, with a description of anything left open.
     Ended(Option<String>),
 }
 
@@ -52,7 +53,7 @@ impl AccountWorker {
         job: &FlattenJob,
         progress: &mut FlattenProgress,
     ) -> Result<StepStatus, JournalWriteError> {
-        // These can go even if the broker says nothing of the positions.
+        // Non-protective orders can be canceled even if the positions cannot be fetched.
         for order in self.other_orders(job) {
             if job.cancel_only || !may_protect(&order) {
                 self.cancel(&order.id).await?;
@@ -153,8 +154,8 @@ impl AccountWorker {
         })
     }
 
-    /// Restores the stops of the positions that a flattening which was called off does not close. Once that is
-    /// done, returns the symbols for which it has failed.
+    /// Restores the stops of positions that an aborted job leaves open. Returns `None` while that
+    /// is pending, then the symbols for which it failed.
     pub(in crate::account_worker) async fn restore_stops_after_abort(
         &self,
         job: &FlattenJob,
@@ -193,7 +194,7 @@ impl AccountWorker {
         Ok(is_done.then_some(failed))
     }
 
-    /// The open orders that were made elsewhere, and the positions as far as they matter.
+    /// Fetches the open external orders, and plans the relevant positions.
     async fn load_orders_and_targets(
         &self,
         job: &FlattenJob,
@@ -233,7 +234,7 @@ impl AccountWorker {
         error.map_or_else(|| Ok((external, plan_closes(&positions, lot))), Err)
     }
 
-    /// Finds out whether an order for a position's symbol would close that position.
+    /// Checks that an order for a position's symbol would trade that same listing.
     async fn check_listing(
         &self,
         job: &FlattenJob,
@@ -247,7 +248,7 @@ impl AccountWorker {
                 Ok(id) => instrument.compare_listing(id.as_deref()),
                 Err(BrokerError::Rejected(_)) => *failures = MAX_LOOKUPS,
                 Err(error) => {
-                    // Never give up on a position whose stops have been canceled already.
+                    // Never give up on a position whose stops have already been canceled.
                     let was_found = job.stops.iter().any(|stop| stop.symbol == *symbol);
                     *failures +=
                         u32::from(matches!(error, BrokerError::Indeterminate(_)) && !was_found);
@@ -259,7 +260,7 @@ impl AccountWorker {
         Ok(())
     }
 
-    /// The open orders from here that are not this flattening's.
+    /// Returns our open orders that do not belong to this job.
     fn other_orders(&self, job: &FlattenJob) -> Vec<Order> {
         let book = self.book();
         let open = book.unfinished();
@@ -267,8 +268,8 @@ impl AccountWorker {
         others.cloned().collect()
     }
 
-    /// Stores the stops among the orders that are about to be canceled. Returns the flattening with them, unless
-    /// it was called off or the disk fails.
+    /// Persists the stops among the orders about to be canceled. Returns the updated job, or `None`
+    /// if it was aborted or the write fails.
     fn save_stops(
         &self,
         job: &FlattenJob,
@@ -316,7 +317,7 @@ impl AccountWorker {
         };
         for order in orders {
             let canceled_at = progress.canceled.get(&order.report.id);
-            // It may be one of ours whose response was lost.
+            // This may be one of our orders whose response was lost.
             let is_own = unknown.contains(&order.symbol);
             if is_own || canceled_at.is_some_and(|at| at.elapsed() < CANCEL_INTERVAL) {
                 continue;
@@ -325,7 +326,7 @@ impl AccountWorker {
             if self.flattenings.in_progress().is_none() {
                 return;
             }
-            // The next list says what came of it.
+            // The next listing shows the result.
             let _ = self.broker.cancel_order(&order.report.id).await;
             progress
                 .canceled
@@ -339,7 +340,8 @@ impl AccountWorker {
         orders.cloned().collect()
     }
 
-    /// Places the order that closes a position, and returns what is awaited then.
+    /// Places the order that closes a position. Returns a description of what the job then waits
+    /// for.
     async fn close_position(
         &self,
         job: &FlattenJob,
@@ -352,7 +354,7 @@ impl AccountWorker {
             valid_until: now_ms() + ORDER_VALIDITY_MS,
             ..OrderRequest::new(symbol, side, OrderType::Market, target.closable)
         };
-        // Calling the flattening off takes the same lock, so no order is placed after it.
+        // Aborting takes the same lock, so no order is placed after an abort.
         let _admission = self.admission.lock().await;
         if self
             .flattenings
@@ -375,7 +377,7 @@ impl AccountWorker {
     }
 }
 
-/// Whether an order is a stop, or canceling it would cancel one.
+/// Returns whether an order is a stop, or canceling it would cancel one.
 fn may_protect(order: &Order) -> bool {
     let has_active_exits = order.request.exits.is_some() && !order.filled.is_zero();
     order.is_leg
@@ -384,7 +386,7 @@ fn may_protect(order: &Order) -> bool {
         || has_active_exits
 }
 
-/// Whether an order protects a position that is not closed in full.
+/// Returns whether an order protects a position that will not be closed in full.
 fn protects_retained_position(
     targets: &[CloseTarget],
     symbol: &str,
@@ -395,7 +397,7 @@ fn protects_retained_position(
     retained.any(|it| it.is_reduced_by(symbol, instrument, side))
 }
 
-/// The symbols of the US stocks that these orders are for.
+/// Returns the US stock symbols of these orders.
 fn stock_symbols(own: &[Order], external: &[ListedOrder]) -> HashSet<String> {
     let external = external.iter().filter(|it| it.instrument.is_tradable());
     let symbols = own

@@ -1,4 +1,4 @@
-//! Stops that a flattening has canceled. They are placed again for what it does not close.
+//! Saves the stops that a flatten job cancels, and restores them for positions that stay open.
 
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
@@ -13,23 +13,23 @@ use crate::{
     order_types::{OrderType, Side, TimeInForce, stop_at},
 };
 
-/// How long the broker's response to a restored stop is awaited, in ms.
+/// Time to wait for the broker to accept a restored stop.
 const RESPONSE_TIMEOUT_MS: u64 = 20_000;
 
-/// A stop, as it was before it was canceled.
+/// Terms of a stop before it was canceled.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 pub(super) struct SavedStop {
-    /// The order's id here or, if it was made elsewhere, at the broker.
+    /// Our order id, or the broker's id for an external order.
     pub(super) id: String,
     pub(super) symbol: String,
     side: Side,
-    /// None if the broker does not say its price.
+    /// `None` if the broker does not report the stop price.
     kind: Option<OrderType>,
     time_in_force: TimeInForce,
     quantity: Decimal,
 }
 
-/// The outcome of restoring the stops of a position that stays open.
+/// Result of restoring the stops of a position that stays open.
 pub(super) enum RestoreOutcome {
     /// No stop had to be restored.
     NotNeeded,
@@ -41,7 +41,7 @@ pub(super) enum RestoreOutcome {
 impl SavedStop {
     pub(super) fn from_own_order(order: &Order, book: &OrderBook) -> Option<Self> {
         let request = &order.request;
-        // The stop of a bracket protects only what its entry has bought.
+        // A bracket's stop protects only what its entry has filled.
         let entry = order.id.strip_suffix(".loss").and_then(|id| book.order(id));
         let bought = entry
             .filter(|it| it.request.exits.is_some())
@@ -58,7 +58,7 @@ impl SavedStop {
         })
     }
 
-    /// A trailing stop is saved as a plain one at its current price.
+    /// Saves an external stop. A trailing stop becomes a plain stop at its current price.
     pub(super) fn from_external_order(order: &ListedOrder) -> Option<Self> {
         let has_word = |words: &[&str]| words.iter().any(|word| order.kind.contains(word));
         if !has_word(&["stop", "stp", "trail"]) {
@@ -67,7 +67,7 @@ impl SavedStop {
         let kind = match (order.stop, order.limit, has_word(&["limit", "lmt"])) {
             (Some(stop), Some(limit), true) => Some(OrderType::StopLimit { stop, limit }),
             (Some(stop), ..) => Some(stop_at(stop)),
-            // Interactive Brokers takes the price of a plain stop in the field of a limit.
+            // Interactive Brokers puts a plain stop's price in the limit price field.
             (None, Some(stop), false) if !has_word(&["trail"]) => Some(stop_at(stop)),
             (None, ..) => None,
         };
@@ -77,7 +77,7 @@ impl SavedStop {
             side: order.known_side()?,
             kind,
             time_in_force: match &*order.time_in_force {
-                // Interactive Brokers lists an order for the day as `CLOSE`.
+                // Interactive Brokers lists a day order as `CLOSE`.
                 "day" | "close" => TimeInForce::Day,
                 _ => TimeInForce::GoodTillCanceled,
             },
@@ -87,7 +87,7 @@ impl SavedStop {
 }
 
 impl FlattenJob {
-    /// The saved stops that have not been placed again.
+    /// Returns the saved stops that have not been restored.
     pub(super) fn unrestored_stops(&self, book: &OrderBook) -> Vec<SavedStop> {
         let stops = self.stops.iter().enumerate();
         let stops = stops.filter(|(at, stop)| book.order(&self.restored_id(*at, stop)).is_none());
@@ -98,7 +98,7 @@ impl FlattenJob {
         format!("{}stop-{}-{}", self.order_id_prefix, stop.symbol, index + 1)
     }
 
-    /// Whether an order is one of those that close its positions.
+    /// Returns whether an order is one of this job's closing orders.
     pub(super) fn is_closing_order(&self, id: &str) -> bool {
         let name = id.strip_prefix(&self.order_id_prefix);
         name.is_some_and(|name| !name.starts_with("stop-"))
@@ -106,8 +106,8 @@ impl FlattenJob {
 }
 
 impl AccountWorker {
-    /// Places the saved stops of a position again, for no more than is held and has no other stop. May be repeated.
-    /// `external` are the open orders from elsewhere.
+    /// Restores a position's saved stops, up to the quantity held without another stop. Idempotent.
+    /// `external` holds the open external orders.
     pub(super) async fn restore_stops(
         &self,
         job: &FlattenJob,
@@ -118,7 +118,7 @@ impl AccountWorker {
         let is_for_position =
             |stop: &SavedStop| stop.symbol == position.symbol && stop.side == side;
         let orders = self.orders_for_symbol(&position.symbol);
-        // The broker's positions may lack that fill.
+        // The broker's positions may not include the closing fill yet.
         if (orders.iter()).any(|it| job.is_closing_order(&it.id) && it.state == OrderState::Filled)
         {
             return Ok(RestoreOutcome::NotNeeded);
@@ -140,7 +140,7 @@ impl AccountWorker {
         let stops = stops
             .filter(|(_, stop)| is_for_position(stop) && !open.iter().any(|it| it.id == stop.id));
         for (index, stop) in stops {
-            // It may have been triggered before its cancel arrived.
+            // The stop may have triggered before the cancel arrived.
             let left = orders
                 .iter()
                 .find(|it| it.id == stop.id)
@@ -164,7 +164,8 @@ impl AccountWorker {
                 valid_until: now_ms() + ORDER_VALIDITY_MS,
                 ..OrderRequest::new(&stop.symbol, side, kind, quantity)
             };
-            // A repeat for another quantity is refused, and the first order stands.
+            // A retry with another quantity is rejected as a duplicate id, and the first order
+            // stands.
             if let Err(OrderError::Journal(error)) = self.place(&id, request).await {
                 return Err(error);
             }

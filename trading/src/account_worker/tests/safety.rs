@@ -1,4 +1,4 @@
-//! Flattening and limits, against a broker whose account holds whatever a test puts there.
+//! Tests of flattening and risk limits against a fake broker with scripted positions.
 
 use std::collections::HashSet;
 
@@ -19,16 +19,16 @@ use crate::{
 struct FakeAccount {
     funds: AccountSnapshot,
     net_deposits: Decimal,
-    /// Open orders that were made elsewhere.
+    /// Open external orders.
     external: Vec<ListedOrder>,
     sent: Vec<OrderRequest>,
     canceled: Vec<String>,
     rejects_market_orders: bool,
-    /// Whether the response to a market order is held back.
+    /// Whether responses to new orders are withheld.
     stalls: bool,
 }
 
-/// Accepts orders and fills none. The US listing of each symbol has the id `us`.
+/// Broker that accepts orders and never fills them. Each symbol's US listing has the id `us`.
 #[derive(Clone, Default)]
 struct FakeBroker(Arc<Mutex<FakeAccount>>);
 
@@ -107,7 +107,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
     }
 }
 
-/// Runs a test beside a desk with these limits.
+/// Runs a test alongside an account worker with the given limits.
 async fn with_worker(
     limits: &str,
     state: FakeAccount,
@@ -158,7 +158,7 @@ fn stock(symbol: &str, quantity: i64) -> Position {
     position(symbol, "us", AssetClass::Stock, quantity)
 }
 
-/// An order from the broker's app for all of a position, with a stop at 90.
+/// Builds an external stop at 90 for a whole position.
 fn stop_for(position: &Position) -> ListedOrder {
     ListedOrder {
         symbol: position.symbol.clone(),
@@ -175,7 +175,7 @@ fn stop_for(position: &Position) -> ListedOrder {
     }
 }
 
-/// An account in which each position has a stop.
+/// Builds an account in which each position has a stop.
 fn protected(positions: Vec<Position>) -> FakeAccount {
     FakeAccount {
         external: positions.iter().map(stop_for).collect(),

@@ -1,6 +1,5 @@
-//! Random runs of orders that close a position, of which one ends the other. Each broker has its
-//! own way with them; stops are moved, parts are filled, answers are lost, and the program dies in
-//! between.
+//! Randomized simulation of bracket and OCO orders against models of the three brokers. Stops are
+//! moved, orders fill in part, responses are lost, and the trader crashes in between.
 
 use super::*;
 use crate::{
@@ -9,23 +8,24 @@ use crate::{
 };
 
 const SCENARIO_COUNT: u64 = 1_000;
-/// Whoever has lost his stop hears of it in this time, in ms.
+/// Maximum time until the user is warned of a lost stop.
 const MAX_WARNING_DELAY_MS: u64 = 600_000;
-/// So long after the one exit is filled, the other is canceled even if the broker does not do that, in ms.
+/// Maximum time from one exit's fill until the trader cancels the other, if the broker does not.
 const MAX_ORPHAN_CANCEL_DELAY_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum BrokerModel {
-    /// It replaces an order by another, and says which. What one exit has filled it takes from the other.
+    /// Replaces an order with a new one and links the two. Reduces one exit by the other's fills.
     #[default]
     Alpaca,
-    /// It changes an order in place, and may forget that it belonged to another.
+    /// Modifies an order in place, and may unlink it from its OCO group in doing so.
     Interactive,
-    /// It knows no names, replaces both exits at once without saying by what, and ends the one for a part of the other.
+    /// Has no client ids, replaces both exits at once without linking old and new, and cancels one
+    /// exit on a partial fill of the other.
     Schwab,
 }
 
-/// An order at the broker.
+/// An order as the simulated broker stores it.
 #[derive(Clone, Debug, Default)]
 struct BrokerOrder {
     name: String,
@@ -34,11 +34,11 @@ struct BrokerOrder {
     quantity: i64,
     filled: i64,
     status: BrokerStatus,
-    /// What it was before has filled so much.
+    /// Quantity filled by the orders that this one replaced.
     predecessor_filled: i64,
-    /// The one in its place.
+    /// Index of the order that replaced this one.
     replaced_by: Option<usize>,
-    /// Whether it waits for its entry.
+    /// Whether this is an exit waiting for its entry order to fill.
     awaits_entry: bool,
 }
 
@@ -50,13 +50,13 @@ struct Scenario {
     book: OrderBook,
     journal: Vec<JournalRecord>,
     broker_orders: Vec<BrokerOrder>,
-    /// Those of them that are in force: the entry, if there is one, the profit, and the stop.
+    /// Indices of the current orders: the entry (if any), the take-profit and the stop.
     group: Vec<usize>,
-    /// Since when one of the exits is open though the other is filled.
+    /// Time since which one exit has been open although the other is filled.
     orphaned_since: Option<u64>,
-    /// Whether the broker has forgotten that they belong together.
+    /// Whether the broker has lost the OCO link between the exits.
     is_unlinked: bool,
-    /// Shares that the account has.
+    /// Number of shares held.
     position: i64,
     unprotected_since: Option<u64>,
     notified: Vec<OrderNotification>,
@@ -116,7 +116,7 @@ impl Scenario {
         !self.faults_disabled && self.chance.u32(0..one_in) == 0
     }
 
-    /// One order at the broker, by itself.
+    /// Returns the report of a single broker order.
     fn report(&self, at: usize) -> OrderReport {
         let it = &self.broker_orders[at];
         OrderReport {
@@ -134,7 +134,7 @@ impl Scenario {
         }
     }
 
-    /// The last that has taken the place of one.
+    /// Returns the index of the last order in a chain of replacements.
     fn latest_replacement(&self, mut at: usize) -> usize {
         while let Some(next) = self.broker_orders[at].replaced_by {
             at = next;
@@ -142,7 +142,7 @@ impl Scenario {
         at
     }
 
-    /// The same as this broker tells it to somebody who knows that order.
+    /// Returns the report that this broker gives when order `at` is polled, following replacements.
     fn report_with_replacements(&self, at: usize) -> OrderReport {
         let latest = self.latest_replacement(at);
         let report = self.report(latest);
@@ -241,7 +241,7 @@ impl Scenario {
             };
             let is_old = self.broker == BrokerModel::Interactive && order.request.exits.is_some();
             report.legs = match is_old && !old.is_empty() {
-                // Exits are looked at by themselves.
+                // The exits are polled separately.
                 true => old,
                 false => all
                     .iter()
@@ -253,7 +253,7 @@ impl Scenario {
             .as_ref()
             .is_some_and(|report| report.predecessor.is_some());
         if is_moved && self.roll_fault(3) {
-            // Its list lags behind.
+            // Schwab's order list lags behind.
             return;
         }
         if let Some(event) = self.book.on_poll_result(id, report, self.now) {
@@ -270,7 +270,7 @@ impl Scenario {
         }
     }
 
-    /// Asks the broker for another price.
+    /// Sends a request to modify an order's price.
     fn modify(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
         let (kind, quantity) = (
@@ -295,7 +295,7 @@ impl Scenario {
             return self.book.on_modify_rejected(id, "not now".into());
         }
         if self.roll_fault(6) {
-            // It never arrives.
+            // The request is lost.
             return;
         }
         for old in group {
@@ -412,14 +412,14 @@ impl Scenario {
             }
         }
         if self.roll_fault(2_000) {
-            // It is evening.
+            // The market closes.
             self.exits()
                 .into_iter()
                 .for_each(|at| self.finish_order(at, BrokerStatus::Expired));
         }
     }
 
-    /// What the user may want.
+    /// Cancels or reprices a random leg, as a user might.
     fn random_user_action(&mut self) {
         let id = ["x", "x.profit", "x.loss"][self.chance.usize(0..3)];
         let Some(order) = self.book.order(id).filter(|it| !it.state.is_final()) else {
@@ -491,7 +491,7 @@ impl Scenario {
         self.assert_protected_or_warned();
     }
 
-    /// Whoever has shares without the stop that he wanted has heard of it.
+    /// Asserts that a position without its requested stop leads to a warning in time.
     fn assert_protected_or_warned(&mut self) {
         let is_stop = |at: &usize| {
             let it = &self.broker_orders[*at];
@@ -521,7 +521,7 @@ impl Scenario {
         }
     }
 
-    /// Each share was told once, whatever order it belonged to.
+    /// Asserts that each filled share was notified exactly once.
     fn check(&self) {
         let mut known = BTreeSet::new();
         let mut sums: BTreeMap<&str, Decimal> = BTreeMap::new();
@@ -548,7 +548,8 @@ impl Scenario {
     }
 }
 
-/// Runs the courses at one broker; says how often something was moved, dropped, and told to be without a stop.
+/// Runs all scenarios against one broker. Returns the number of replacements, orphaned exits and
+/// lost-stop warnings.
 fn run_scenarios(broker: BrokerModel) -> [usize; 3] {
     let mut counts = [0; 3];
     for seed in 0..SCENARIO_COUNT {

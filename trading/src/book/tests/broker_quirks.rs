@@ -1,9 +1,9 @@
-//! Tests of surprising things that brokers do, with who has seen them.
+//! Tests of surprising broker behaviour, each with the source that reported it.
 
 use super::*;
 use crate::order_types::TimeInForce;
 
-/// A stop for five shares that is at the broker, as order "s".
+/// Creates a book with stop order "s" for five shares working at the broker.
 fn stop_fixture() -> Fixture {
     let mut fixture = Fixture::new(None);
     fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
@@ -15,7 +15,8 @@ fn stop_fixture() -> Fixture {
     fixture
 }
 
-/// Off hours, Alpaca ends an order only at the open (alpacahq/alpaca-trade-api-python#595, alpacahq/alpaca-py#400).
+/// Outside market hours, Alpaca completes a cancel only at the open
+/// (alpacahq/alpaca-trade-api-python#595, alpacahq/alpaca-py#400).
 #[test]
 fn stop_is_replaced_after_slow_cancel() {
     let mut fixture = stop_fixture();
@@ -24,7 +25,7 @@ fn stop_is_replaced_after_slow_cancel() {
     fixture.book.on_modify_rejected("s", "not now".into());
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
     fixture.apply("s", OrderEvent::CancelingForReplace);
-    // A weekend, in which the program was started anew.
+    // A weekend passes, during which the trader restarts.
     fixture.now += 60 * 3_600_000;
     fixture.book.finish_replay(fixture.now);
     assert_eq!(fixture.book.next_overdue(fixture.now), None);
@@ -34,12 +35,12 @@ fn stop_is_replaced_after_slow_cancel() {
     assert_eq!(order.client_id().as_str(), "s/2");
     assert_eq!(order.request.kind, stop_at(9));
 
-    // Its shares are free a moment later (alpacahq/Alpaca-API#282, #276).
+    // The broker releases the shares a moment later (alpacahq/Alpaca-API#282, #276).
     fixture.apply("s", OrderEvent::Sending);
     assert!(fixture.book.may_release_shares("s", fixture.now));
     fixture.apply("s", OrderEvent::Unsent("insufficient qty available".into()));
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
-    // If they never are, somebody has to know.
+    // If the shares are never released, the user must be notified.
     fixture.notified.clear();
     fixture.now += 3_600_000;
     assert!(!fixture.book.may_release_shares("s", fixture.now));
@@ -76,8 +77,8 @@ fn unsent_replacement_stop_reports_unprotected_position() {
     assert_eq!(event, Some(OrderEvent::Unprotected(dec(3))));
 }
 
-/// Alpaca's documents: «if the existing open order is filled before the replacing order reaches the execution venue,
-/// the replacing order is rejected».
+/// Alpaca's documents: «if the existing open order is filled before the replacing order reaches the
+/// execution venue, the replacing order is rejected».
 #[test]
 fn stop_price_is_modified_in_place() {
     let mut fixture = stop_fixture();
@@ -94,12 +95,12 @@ fn stop_price_is_modified_in_place() {
         (stop_at(9), true)
     );
 
-    // For another quantity there has to be another order.
+    // Changing the quantity needs a cancel and a new order.
     fixture.request_replace("s", stop_at(9), 4);
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Cancel);
 }
 
-/// An exit cannot be sent anew: the other one would end with it.
+/// An exit cannot be canceled and resent, because that would also cancel the other exit.
 #[test]
 fn bracket_stop_is_modified_in_place() {
     let mut fixture = Fixture::new(None);
@@ -120,14 +121,15 @@ fn bracket_stop_is_modified_in_place() {
         OrderAction::Modify,
         "it is asked again"
     );
-    // In time, or it stays as it is.
+    // Once the deadline passes, the stop keeps its old price.
     fixture.now += 5_000;
     let (id, reason) = fixture.book.next_overdue(fixture.now).unwrap();
     assert_eq!(id, "2.loss");
     assert_eq!(reason, "it could not be replaced in time: not now");
 }
 
-/// A fill comes after «canceled» (alpacahq/Alpaca-API#71, bennycode/trading-signals#1060).
+/// A fill can arrive after the order is reported canceled (alpacahq/Alpaca-API#71,
+/// bennycode/trading-signals#1060).
 #[test]
 fn fill_after_cancel_is_notified_without_overbuying() {
     let mut fixture = Fixture::new(None);
@@ -144,7 +146,7 @@ fn fill_after_cancel_is_notified_without_overbuying() {
         (OrderState::Filled, 1)
     );
 
-    // Another one is in its place by then.
+    // The late fill arrives after a replacement has been sent.
     let mut fixture = Fixture::new(None);
     fixture.poll("1", report("a", 0, 0, BrokerStatus::Open));
     fixture.request_replace("1", OrderType::Market, 6);
@@ -174,7 +176,8 @@ fn fill_after_cancel_is_notified_without_overbuying() {
     );
 }
 
-/// A split changes an open order in place (alpacahq/alpaca-py#469), and so does its user in the broker's own app.
+/// A split modifies an open order in place (alpacahq/alpaca-py#469), and so can the user in the
+/// broker's app.
 #[test]
 fn terms_changed_at_broker_are_adopted() {
     let mut fixture = stop_fixture();
@@ -189,8 +192,8 @@ fn terms_changed_at_broker_are_adopted() {
     assert_eq!(order.original_request().quantity, dec(5));
 }
 
-/// Averages are rounded to a cent: of 1000 shares at 10.01, the last one has not cost 20 dollars
-/// (marketcalls/openalgo#1987).
+/// Average prices are rounded to a cent: of 1000 shares averaging 10.01, the last one did not cost
+/// 20 dollars (marketcalls/openalgo#1987).
 #[test]
 fn partial_fill_price_is_not_skewed_by_rounded_average() {
     let mut fixture = Fixture::new(None);
@@ -210,7 +213,7 @@ fn partial_fill_price_is_not_skewed_by_rounded_average() {
     assert_eq!((part.quantity, part.cost), (dec(1), cost));
 }
 
-/// Whoever sells twice by mistake is short (alpacahq/Alpaca-API#85, #86).
+/// Selling twice by mistake opens a short position (alpacahq/Alpaca-API#85, #86).
 #[test]
 fn sell_order_does_not_open_short_by_default() {
     let sells = |fixture: &mut Fixture, id: &str, quantity, close_only| {
@@ -226,14 +229,14 @@ fn sell_order_does_not_open_short_by_default() {
     fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
     sells(&mut fixture, "x", 5, None);
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::CheckCover);
-    // The list of positions lags behind.
+    // The position list lags behind the fill.
     let covered = fixture.book.check_cover("x", dec(0), dec(0), fixture.now);
     assert_eq!(covered, None);
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
     fixture.apply("x", OrderEvent::Sending);
     fixture.poll("x", report("b", 0, 0, BrokerStatus::Open));
 
-    // They are promised.
+    // The shares are reserved for order "x".
     fixture.now += 30_000;
     sells(&mut fixture, "y", 1, None);
     let event = fixture.book.check_cover("y", dec(5), dec(0), fixture.now);
@@ -253,12 +256,12 @@ fn sell_order_does_not_open_short_by_default() {
         "not yet"
     );
 
-    // Who wants to be short says so.
+    // Short selling must be requested explicitly.
     sells(&mut fixture, "z", 9, Some(false));
     assert!(!fixture.book.order("z").unwrap().needs_cover_check());
 }
 
-/// The list of positions lags some 10 s behind (alpacahq/Alpaca-API#276).
+/// The position list lags by about 10 s (alpacahq/Alpaca-API#276).
 #[test]
 fn lost_stop_is_notified_once_position_is_listed() {
     let mut fixture = Fixture::new(Some(EXITS));
@@ -287,7 +290,7 @@ fn lost_stop_is_notified_once_position_is_listed() {
         check(Some(5), &mut fixture),
         Some(OrderEvent::Unprotected(held))
     );
-    // Whoever has sold them elsewhere hears nothing, and a broker that does not answer is no reason to be silent.
+    // No warning if the shares were sold externally, but warn if the broker does not respond.
     fixture.now += 120_000;
     assert_eq!(
         check(Some(0), &mut fixture),

@@ -1,10 +1,10 @@
-//! Tests of orders of which one ends the other, and of what brokers do with them.
+//! Tests of one-cancels-other (OCO) orders and how brokers handle them.
 
 use super::*;
 
 const OPEN: (i64, BrokerStatus) = (0, BrokerStatus::Open);
 
-/// Order "p" takes the profit of five shares that are held, and a stop goes with it.
+/// Creates a book that holds five shares, with OCO order "p" (take-profit and stop) sent for them.
 fn oco_fixture() -> Fixture {
     let mut fixture = Fixture::new(None);
     fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
@@ -23,7 +23,7 @@ fn oco_report(profit: (i64, BrokerStatus), loss: (i64, BrokerStatus)) -> OrderRe
     }
 }
 
-/// The stop with another price, which is order "n" at the broker now, in the place of order "l".
+/// Builds the report of a repriced stop: broker order "n", which replaced order "l".
 fn moved_stop(old: OrderReport) -> OrderReport {
     OrderReport {
         current_terms: terms_at_broker(5, Some(9)),
@@ -37,7 +37,7 @@ fn oco_order_tracks_both_legs() {
     let mut fixture = oco_fixture();
     fixture.poll("p", oco_report(OPEN, OPEN));
     assert_eq!(fixture.state("p.loss"), OrderState::Working);
-    // The stop was reached; the other is told to be over before that.
+    // The stop triggered, but the take-profit is reported as canceled first.
     fixture.poll("p", oco_report((0, BrokerStatus::Canceled), OPEN));
     assert_eq!(fixture.state("p"), OrderState::Working);
     fixture.poll(
@@ -53,7 +53,7 @@ fn oco_order_tracks_both_legs() {
         .collect();
     assert_eq!(notified, ["p.loss:5"]);
 
-    // Nothing closes them any more.
+    // Both legs are canceled, which leaves the shares unprotected.
     let mut fixture = oco_fixture();
     let over = (0, BrokerStatus::Canceled);
     fixture.poll("p", oco_report(OPEN, OPEN));
@@ -64,22 +64,23 @@ fn oco_order_tracks_both_legs() {
     );
 }
 
-/// Schwab: «live until one of the orders receives a partial or complete execution. When this occurs, a request to cancel
-/// the other order is sent» (help of StreetSmart Central, Advanced Order Types).
+/// Schwab: «live until one of the orders receives a partial or complete execution. When this
+/// occurs, a request to cancel the other order is sent» (help of StreetSmart Central, Advanced
+/// Order Types).
 #[test]
 fn partial_take_profit_fill_may_cancel_the_stop() {
     let mut fixture = oco_fixture();
     fixture.poll("p", oco_report(OPEN, OPEN));
     let part = oco_report((2, BrokerStatus::Open), (0, BrokerStatus::Canceled));
     fixture.poll("p", part.clone());
-    // The rest may have been sold at the same moment.
+    // Poll again, since the remainder may have been sold at the same moment.
     fixture.poll("p", part);
     assert_eq!(
         next_non_poll_action(&mut fixture),
         OrderAction::CheckUnprotected(dec(3))
     );
 
-    // Others take from the stop what is sold.
+    // Other brokers reduce the stop by the quantity sold.
     let mut fixture = oco_fixture();
     fixture.poll("p", oco_report(OPEN, OPEN));
     let mut part = oco_report((2, BrokerStatus::Open), OPEN);
@@ -92,7 +93,7 @@ fn partial_take_profit_fill_may_cancel_the_stop() {
     assert!(fixture.book.unprotected(fixture.now).next().is_none());
 }
 
-/// Schwab gives a new order a number of its own, and the old one may have been filled in part a moment before.
+/// Schwab gives a replacement a new id, and the old order may have been partly filled just before.
 #[test]
 fn replaced_stop_is_followed_and_its_late_fills_count() {
     let mut fixture = oco_fixture();
@@ -113,7 +114,7 @@ fn replaced_stop_is_followed_and_its_late_fills_count() {
             .iter()
             .all(|id| fixture.book.claimed_broker_ids().contains(*id))
     );
-    // An older answer about both changes nothing.
+    // A stale report of the pair changes nothing.
     fixture.poll(
         "p",
         oco_report((0, BrokerStatus::Open), (0, BrokerStatus::Replaced)),
@@ -127,7 +128,7 @@ fn replaced_stop_is_followed_and_its_late_fills_count() {
         .on_predecessor_poll("p.loss", 0, Some(late), fixture.now);
     fixture.apply("p.loss", event.unwrap());
     assert_eq!(fixture.notified.last().unwrap().id, "p.loss:2");
-    // Both together would sell seven.
+    // The old and new stops together would sell seven shares.
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
     let loss = fixture.book.order("p.loss").unwrap();
     assert_eq!(loss.replacement_quantity(), dec(3));
@@ -159,7 +160,7 @@ fn orphaned_exit_is_canceled() {
     fixture.poll("p.loss", report("l", 0, 0, BrokerStatus::Canceled));
     assert_eq!((orphan_id(&fixture), fixture.notified.len()), (None, 1));
 
-    // Whoever gives up the profit gives up the stop.
+    // Canceling the take-profit also cancels the stop.
     let mut fixture = oco_fixture();
     fixture.poll("p", oco_report(OPEN, OPEN));
     fixture.apply("p", OrderEvent::CancelRequested);
@@ -183,7 +184,7 @@ fn take_profit_fill_cancels_stop_with_pending_replace() {
     assert_eq!(fixture.notified.len(), 1, "{:?}", fixture.notified);
 }
 
-/// For another quantity both are canceled, and sent anew.
+/// Changing the quantity cancels both legs and sends them again.
 #[test]
 fn rejected_oco_replacement_reports_unprotected_position() {
     let mut fixture = oco_fixture();
@@ -191,7 +192,7 @@ fn rejected_oco_replacement_reports_unprotected_position() {
     let mut moved_stop = oco_report(OPEN, OPEN);
     moved_stop.legs[0].current_terms = terms_at_broker(5, Some(9));
     fixture.poll("p", moved_stop);
-    // A price is changed in place, and the old one stays if the broker does not want the new one.
+    // A price is modified in place; if the broker rejects that, the old price stays.
     fixture.request_replace("p", limit_at(13), 5);
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
     fixture.book.on_modify_rejected("p", "not now".into());

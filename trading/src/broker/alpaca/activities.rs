@@ -1,4 +1,4 @@
-//! Alpaca's account activities, page by page, and the fills among them
+//! Paginated access to Alpaca's account activities, including fills
 //! (docs.alpaca.markets/docs/account-activities).
 
 use hyper::Method;
@@ -18,15 +18,15 @@ use crate::{
 const PAGE_SIZE: usize = 100;
 
 impl Alpaca {
-    /// Requests activities of these types that were created after a time, oldest first. Returns
-    /// them with the token of the next page.
+    /// Fetches activities of the given types created after `since_ms`, oldest first. Returns them
+    /// with the next page's token.
     pub(super) async fn activities(
         &self,
         types: &str,
         since_ms: u64,
         page: Option<&str>,
     ) -> Result<(Vec<Value>, Option<String>), BrokerError> {
-        // The documents give whole seconds, and do not say whether the bound is exclusive.
+        // The documentation uses whole seconds and does not say whether the bound is exclusive.
         let after = timestamp::format_rfc3339(timestamp::from_ms(
             since_ms.saturating_sub(1) / 1_000 * 1_000,
         ));
@@ -77,7 +77,8 @@ fn parse_fill(row: &Value) -> Option<Fill> {
     })
 }
 
-/// A fill has no asset class, but a pair of coins has a slash and an option an OCC symbol.
+/// Infers the instrument, since fills have no asset class: crypto pairs contain a slash, and
+/// options have an OCC symbol.
 fn instrument_from_symbol(symbol: &str) -> Instrument {
     match (symbol.split_once('/'), option_right(symbol)) {
         (Some((_, currency)), _) => Instrument {
@@ -100,7 +101,8 @@ mod tests {
 
     use super::*;
 
-    /// The row is the example of `TradingActivities` in Alpaca's OpenAPI document of the Trading API.
+    /// The row is the example of `TradingActivities` in Alpaca's OpenAPI document of the Trading
+    /// API.
     #[test]
     fn parses_fill_time_and_instrument() {
         let mut row = json!({

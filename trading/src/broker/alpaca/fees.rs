@@ -1,5 +1,5 @@
-//! Fees of Alpaca. It takes no commission for shares; what authorities take is summed up for each
-//! day, and booked after its end (docs.alpaca.markets/docs/regulatory-fees).
+//! Alpaca's fees. Stock trades have no commission; regulatory fees are totalled per day and booked
+//! after the close (docs.alpaca.markets/docs/regulatory-fees).
 
 use rust_decimal::Decimal;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Alpaca {
-    /// What was booked since then.
+    /// Fetches the fees booked since the given time.
     pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
         let (mut all, mut page) = (vec![], None);
         loop {
@@ -28,17 +28,18 @@ impl Alpaca {
 
 fn parse_charge(row: &Value) -> Option<Charge> {
     let text = |name: &str| row[name].as_str();
-    // A date, or midnight of it.
+    // Either a date or a timestamp at midnight.
     let date = text("date").or_else(|| text("created_at"))?.get(..10)?;
     let noon = timestamp::parse_rfc3339(&format!("{date}T12:00:00Z"))?;
     let paid = -parse_decimal(&row["net_amount"])?;
     let fee = match text("status") {
         Some("canceled") => Decimal::ZERO,
-        // Those for crypto are taken in coins.
+        // Crypto fees are charged in the coin.
         _ if paid.is_zero() => -decimal_or_zero(&row["qty"]) * decimal_or_zero(&row["price"]),
         _ => paid,
     };
-    // Older ones say it only in a sentence: "TAF fee for proceed of 56 shares (3 trades) on …".
+    // Older rows name the fee type only in the description: "TAF fee for proceed of 56 shares (3
+    // trades) on …".
     let description = text("description").and_then(|description| description.split_once(" fee "));
     let kind = text("activity_sub_type").or(description.map(|(kind, _)| kind));
     Some(Charge {
@@ -67,7 +68,7 @@ mod tests {
         (day, kind, charge.fee.unwrap().to_string())
     }
 
-    /// The first two are recorded, in November 2026 on paper and in June 2021.
+    /// The first two rows are recordings, from a paper account in November 2026 and from June 2021.
     #[test]
     fn fee_is_dated_by_trading_day_not_booking_time() {
         let paper = json!({

@@ -1,4 +1,4 @@
-//! Prices and hours. Prices come from Alpaca's market data, which has an address of its own.
+//! Prices and market hours from Alpaca. Prices come from its Market Data API, on a separate host.
 
 use hyper::Method;
 use rust_decimal::Decimal;
@@ -7,11 +7,12 @@ use serde_json::Value;
 use super::{Alpaca, decimal_or_zero};
 use crate::{broker::BrokerError, hours::MarketHours, timestamp};
 
-/// Where the data is for accounts at the broker; an exchange has it where the rest is.
+/// Host suffix of the real Alpaca, and its market data URL. The simulated exchange serves market
+/// data at its main URL.
 const MARKET_DATA_SUFFIX_AND_URL: (&str, &str) = (".alpaca.markets", "https://data.alpaca.markets");
 
 impl Alpaca {
-    /// The last trade of a share, or else what lies between its sellers and buyers.
+    /// Fetches a stock's last trade price, falling back to the midpoint of its quote.
     pub(super) async fn fetch_last_price(
         &self,
         symbol: &str,
@@ -37,7 +38,7 @@ impl Alpaca {
     }
 }
 
-/// Holidays and half days are in it.
+/// Parses the market clock, which accounts for holidays and half days.
 fn parse_clock(clock: &Value) -> Option<MarketHours> {
     let timestamp = |name: &str| clock[name].as_str().and_then(timestamp::parse_rfc3339);
     match clock["is_open"].as_bool()? {
@@ -50,7 +51,7 @@ fn parse_trade_price(found: &Value) -> Option<Decimal> {
     Some(decimal_or_zero(&found["trade"]["p"])).filter(|price| *price > Decimal::ZERO)
 }
 
-/// Off hours, one side may be 0.
+/// Parses the midpoint of a quote. Outside market hours, one side may be 0.
 fn parse_mid_price(found: &Value) -> Option<Decimal> {
     let quote = &found["quote"];
     let (bid, ask) = (decimal_or_zero(&quote["bp"]), decimal_or_zero(&quote["ap"]));

@@ -9,10 +9,11 @@ use crate::{
     client::HttpClient,
 };
 
-/// Orders, and the prices that limits need.
+/// OAuth scopes: trading, and market data for the risk limits.
 pub(crate) const SCOPE: &str = "trading data";
 
-/// The login page for accounts whose API is at `api_url`. An exchange has everything at one address.
+/// Returns the login page for the API at `api_url`. The simulated exchange serves it from the same
+/// origin.
 pub(crate) fn authorize_url(api_url: &str) -> String {
     let origin = origin(api_url, "https://app.alpaca.markets");
     format!("{origin}/oauth/authorize")
@@ -30,7 +31,7 @@ fn origin<'a>(api_url: &'a str, at_alpaca: &'a str) -> &'a str {
     }
 }
 
-/// Exchanges the code of a login for an access token.
+/// Exchanges an authorization code for an access token.
 pub(crate) async fn access_token(
     client: &HttpClient,
     api_url: &str,
@@ -62,7 +63,7 @@ pub(crate) async fn access_token(
     })
 }
 
-/// The number of the account that a token reaches at `api_url`.
+/// Fetches the number of the account that a token gives access to.
 pub(crate) async fn account_number(
     client: &HttpClient,
     api_url: &str,
@@ -79,7 +80,7 @@ pub(crate) async fn account_number(
 mod tests {
     use super::*;
 
-    /// The addresses are those of the guide that is named above.
+    /// The URLs are from the guide cited in the module documentation.
     #[test]
     fn paper_and_live_accounts_log_in_at_the_same_addresses() {
         for api in [

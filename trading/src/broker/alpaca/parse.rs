@@ -1,4 +1,4 @@
-//! PURE: reading Alpaca's answers.
+//! PURE: parsing of Alpaca's responses.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use crate::{
     timestamp::{self, now_ms},
 };
 
-/// How the broker says that it has this id already; the code for that stands for other mistakes, too.
+/// Message fragment for a duplicate client id. The error code alone is shared with other errors.
 const DUPLICATE_ID_MESSAGE: &str = "must be unique";
-/// How it says that shares are promised to other orders, or have just been.
+/// Message fragment for shares that are, or just were, reserved for other orders.
 const SHARES_RESERVED_MESSAGE: &str = "insufficient qty available";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
-/// Its code for what it does not have.
+/// Alpaca's error code for a missing resource.
 const NOT_FOUND_CODE: u64 = 40_410_000;
 
-/// What an answer means; `Null` for what is not there.
+/// Maps a response to its JSON body or an error. Returns `Null` for a missing resource.
 pub(super) fn parse_response(response: &ClientResponse) -> Result<Value, BrokerError> {
     let body = serde_json::from_slice::<Value>(&response.body);
     let message = |body: &Value| body["message"].as_str().map(str::to_owned);
@@ -55,11 +55,11 @@ pub(super) fn parse_response(response: &ClientResponse) -> Result<Value, BrokerE
     }
 }
 
-/// When an account may ask again.
+/// Returns the time until the rate limit resets.
 pub(super) fn retry_after(response: &ClientResponse) -> Duration {
     let reset = response.headers.get("x-ratelimit-reset");
     let reset = reset.and_then(|value| value.to_str().ok()?.parse().ok());
-    // Both times are the broker's: our clock may be wrong.
+    // Compare two of the broker's times, since the local clock may be wrong.
     let now = date_header_ms(&response.headers).and_then(|now| u64::try_from(now).ok());
     let now = Duration::from_millis(now.unwrap_or_else(now_ms));
     let wait = reset.map(|reset| Duration::from_secs(reset).saturating_sub(now));
@@ -67,7 +67,7 @@ pub(super) fn retry_after(response: &ClientResponse) -> Duration {
         .clamp(Duration::from_secs(1), Duration::from_secs(60))
 }
 
-/// Requires only what is used: brokers drop fields.
+/// Parses an order report. Requires only the fields that are used, because brokers drop fields.
 pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     let (Some(id), Some(status)) = (order["id"].as_str(), order["status"].as_str()) else {
         return Err(BrokerError::Indeterminate(
@@ -80,7 +80,7 @@ pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
         status: match status {
             "filled" if filled >= decimal_or_zero(&order["qty"]) => BrokerStatus::Filled,
             "canceled" => BrokerStatus::Canceled,
-            // Another one is in its place, or else it has ended.
+            // Replaced without a successor means that the order has ended.
             "replaced" if order["replaced_by"].is_null() => BrokerStatus::Canceled,
             "expired" => BrokerStatus::Expired,
             "rejected" => BrokerStatus::Rejected,
@@ -102,7 +102,7 @@ fn filled_at(order: &Value) -> Option<u64> {
     timestamp::parse_rfc3339(order["filled_at"].as_str().or(updated_at)?).map(timestamp::to_ms)
 }
 
-/// What an order is for; none, if that is a sum of money.
+/// Parses an order's quantity and prices. Returns `None` for a notional order.
 fn parse_terms(order: &Value) -> Option<CurrentTerms> {
     let quantity = decimal_or_zero(&order["qty"]);
     (!quantity.is_zero()).then(|| CurrentTerms {
@@ -112,7 +112,7 @@ fn parse_terms(order: &Value) -> Option<CurrentTerms> {
     })
 }
 
-/// What an order has traded after so much of it was filled.
+/// Sums an order's executions beyond the first `filled` shares.
 pub(super) fn sum_fills_after(trades: &Value, id: &str, filled: Decimal) -> FillTotals {
     let matching = trades.as_array().into_iter().flatten();
     let matching = matching.filter(|trade| {
@@ -125,7 +125,7 @@ pub(super) fn sum_fills_after(trades: &Value, id: &str, filled: Decimal) -> Fill
     })
 }
 
-/// What an order is that has replaced others, which have filled so much.
+/// Describes an order that replaced others, given the fills of those.
 pub(super) fn replace_chain(order: &Value, earlier: FillTotals) -> ReplaceChain {
     ReplaceChain {
         filled: earlier.quantity,
@@ -136,21 +136,22 @@ pub(super) fn replace_chain(order: &Value, earlier: FillTotals) -> ReplaceChain 
     }
 }
 
-/// The exits of an order that are in force, the one that takes the profit first.
+/// Returns an order's active exits, take-profit first.
 pub(super) fn active_legs(order: &Value) -> Vec<&Value> {
     let mut legs: Vec<&Value> = order["legs"].as_array().into_iter().flatten().collect();
-    // Those that were replaced stand beside what replaces them.
+    // Replaced legs are listed next to their replacements.
     legs.sort_by_key(|leg| (leg["type"] != "limit", leg["status"] == "replaced"));
     legs.dedup_by_key(|leg| leg["type"] == "limit");
     legs
 }
 
-/// Whether an order is what was wished for, and no other with the same id.
+/// Returns whether a broker order is the one that was sent, rather than another with the same
+/// client id.
 pub(super) fn matches_order(found: &Value, order: &Order) -> bool {
     let created = found["created_at"]
         .as_str()
         .and_then(timestamp::parse_rfc3339);
-    // Clocks differ. The broker keeps ids for good.
+    // Alpaca keeps client ids forever, so an old order may match. The day allows for clock skew.
     let is_old =
         created.is_some_and(|created| created + DAY < timestamp::from_ms(order.created_at));
     !is_old
@@ -159,7 +160,7 @@ pub(super) fn matches_order(found: &Value, order: &Order) -> bool {
         && decimal_or_zero(&found["qty"]) == order.quantity()
 }
 
-/// An order in a list, where nothing but its id is certain to be there.
+/// Parses an order in a list, where most fields are optional.
 pub(super) fn parse_listed_order(order: &Value) -> Result<ListedOrder, BrokerError> {
     let text = |name: &str| order[name].as_str().unwrap_or_default().to_owned();
     Ok(ListedOrder {
@@ -192,7 +193,8 @@ pub(super) fn parse_position(position: &Value) -> Position {
     }
 }
 
-/// A list does not link the legs of an order, but they are created together and for the same quantity.
+/// Returns a key shared by the legs of one order. Lists do not link legs, but they have the same
+/// creation time and quantity.
 fn group_key(order: &Value) -> Option<String> {
     let class = order["order_class"].as_str();
     class.filter(|class| ["bracket", "oco"].contains(class))?;
@@ -200,7 +202,7 @@ fn group_key(order: &Value) -> Option<String> {
     Some(format!("{second} {}", order["qty"]))
 }
 
-/// The instrument of an order or a position. An order with several legs has an empty class.
+/// Parses the instrument of an order or position. A multi-leg order has an empty asset class.
 fn parse_instrument(row: &Value) -> Instrument {
     let class = match row["asset_class"].as_str() {
         None | Some("us_equity") => AssetClass::Stock,
@@ -216,7 +218,8 @@ fn parse_instrument(row: &Value) -> Instrument {
     }
 }
 
-/// Why an account may not trade, as the broker says: its own switches, the owner's, and the account's status.
+/// Returns why an account may not trade: a block by Alpaca, a suspension by the owner, or an
+/// inactive status.
 pub(super) fn parse_restriction(account: &Value) -> Option<String> {
     let switches = [
         ("account_blocked", "the account is blocked"),
@@ -255,7 +258,7 @@ mod tests {
         assert!(matches!(login, Err(BrokerError::Unauthorized(_))));
         assert!(matches!(parse(429, ""), Err(BrokerError::RateLimited(_))));
         for (status, body) in [
-            // It has the order already: what became of it is to be looked at.
+            // The broker already has the order, so it must be polled.
             (422, r#"{"message": "client_order_id must be unique"}"#),
             (500, r#"{"message": "internal"}"#),
             (504, "<html>"),
@@ -322,7 +325,7 @@ mod tests {
         assert_eq!(ids, ["3", "2"]);
     }
 
-    /// The numbers are those of a recording (alpacahq/Alpaca-API#170).
+    /// The numbers are from a recording (alpacahq/Alpaca-API#170).
     #[test]
     fn partial_fill_cost_is_sum_of_executions() {
         let trade = |order, quantity, cum| json!({"activity_type": "FILL", "order_id": order, "price": "31.6", "qty": quantity, "cum_qty": cum});

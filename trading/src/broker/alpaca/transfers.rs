@@ -12,7 +12,7 @@ use crate::{
     timestamp,
 };
 
-/// The newest cash deposits, withdrawals, journal entries and account transfers.
+/// Request path for the newest cash deposits, withdrawals, journal entries and account transfers.
 const TRANSFERS_PATH: &str =
     "/v2/account/activities?activity_types=CSD,CSW,JNLC,ACATC&direction=desc&page_size=100";
 

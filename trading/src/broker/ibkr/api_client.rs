@@ -1,4 +1,4 @@
-//! Requests to Interactive Brokers, and the session that they need.
+//! HTTP client for Interactive Brokers, which manages the brokerage session.
 
 use std::{
     num::NonZeroU32,
@@ -26,15 +26,15 @@ use crate::{
     locks::lock,
 };
 
-/// Some lists can be had once in this time.
+/// Minimum interval between requests to a paced endpoint.
 const PACING_INTERVAL: Duration = Duration::from_secs(5);
-/// Whoever asks too often is shut out for so long.
+/// Time for which IBKR blocks a client that exceeded the rate limit.
 const RATE_LIMIT_PENALTY: Duration = Duration::from_secs(15 * 60);
-/// A session is ready within so many seconds.
+/// Time to wait for a new session to become authenticated.
 const SESSION_READY_TIMEOUT_SECS: u32 = 10;
-/// Where none can be had, the next try is so much later.
+/// Delay before trying again to open a session that was unavailable.
 const SESSION_RETRY_DELAY: Duration = Duration::from_secs(20);
-/// The user has one session for all programs: what keeps us out, and how that ends.
+/// Problem and remedy when another application holds the user's only session.
 const COMPETING_SESSION: [&str; 2] = [
     "the user is logged in elsewhere, in the broker's app for instance, and that session is not taken away",
     "log out there",
@@ -45,34 +45,36 @@ pub(super) struct IbkrClient {
     http: HttpClient,
     url: String,
     session: Authenticator,
-    /// One at a time begins it.
+    /// Session state. The lock ensures that only one task opens a session.
     state: Mutex<SessionState>,
-    /// How often one was begun: what another one has listed says nothing of this one.
+    /// Number of sessions opened. Lists fetched in one session say nothing about the next.
     session_count: AtomicU32,
-    /// Any other request makes an open question void.
+    /// Held exclusively while an order is being confirmed, because any other request invalidates an
+    /// open prompt.
     confirmation_lock: RwLock<()>,
-    /// The account that requests are about, if the login has several.
+    /// Account selected in the session, if the login has several.
     selected_account: std::sync::Mutex<Option<String>>,
-    /// Whether this session may ask for portfolios: it must list their accounts before.
+    /// Whether this session has listed the portfolio accounts, which must precede other portfolio
+    /// requests.
     portfolio_accounts_listed: AtomicBool,
     portfolios: Pacer,
     pub(super) rate_limiter: RequestLimiter,
-    /// Whether it is an exchange with play money.
+    /// Whether the server is the simulated exchange.
     is_simulated: AtomicBool,
 }
 
-/// What is known of the session.
+/// Last known state of the brokerage session.
 #[derive(Debug, Default)]
 enum SessionState {
     #[default]
     Unknown,
-    /// It was begun then.
+    /// A session was opened at this time.
     Open(Instant),
-    /// There was none then, and why.
+    /// Opening a session failed at this time, with this error.
     Unavailable(Instant, BrokerError),
 }
 
-/// Asks while all others wait.
+/// Client handle that blocks all other requests while it exists.
 pub(super) struct ExclusiveClient<'a> {
     client: &'a IbkrClient,
     _guard: RwLockWriteGuard<'a, ()>,
@@ -104,7 +106,7 @@ impl IbkrClient {
             selected_account: std::sync::Mutex::default(),
             portfolio_accounts_listed: AtomicBool::new(false),
             portfolios: Pacer::default(),
-            // Seconds count here.
+            // IBKR's limit is per second.
             rate_limiter: RequestLimiter::new(
                 NonZeroU32::new(rate.get() / 60).unwrap_or(NonZeroU32::MIN),
                 Duration::from_secs(1),
@@ -117,7 +119,7 @@ impl IbkrClient {
         self.is_simulated.load(Relaxed)
     }
 
-    /// How many sessions were begun, so that two can be told apart.
+    /// Returns a counter that changes with each new session.
     pub(super) fn session_generation(&self) -> u32 {
         self.session_count.load(Acquire)
     }
@@ -136,7 +138,7 @@ impl IbkrClient {
         self.request_with_reauth(method, path, body).await
     }
 
-    /// Has all others wait, once they have their answers.
+    /// Waits for requests in flight, then blocks others until the handle is dropped.
     pub(super) async fn exclusive(&self) -> ExclusiveClient<'_> {
         ExclusiveClient {
             _guard: self.confirmation_lock.write().await,
@@ -163,7 +165,7 @@ impl IbkrClient {
             let session_errors = ["no bridge", "query /accounts first", "not authenticated"];
             let needs_session = session_errors.iter().any(|text| error.contains(text));
             match response.status {
-                // Nothing was done: the session is new, or has ended.
+                // The request had no effect: the session is not initialized or has expired.
                 _ if (is_unauthorized || needs_session) && !is_retry => {
                     is_retry = true;
                     rejected_token = token.filter(|_| is_unauthorized);
@@ -183,7 +185,7 @@ impl IbkrClient {
                     return Err(BrokerError::Rejected(error.to_owned()));
                 }
                 status => {
-                    // Some errors are the status itself.
+                    // Some error messages merely repeat the status.
                     let more = error.strip_prefix(status.canonical_reason().unwrap_or_default());
                     let more = more.unwrap_or(error);
                     let text = format!("the broker answers {status} {more}");
@@ -193,7 +195,7 @@ impl IbkrClient {
         }
     }
 
-    /// The accounts of the login.
+    /// Fetches the accounts of the login.
     pub(super) async fn accounts(&self) -> Result<Value, BrokerError> {
         let accounts = self.get("/iserver/accounts").await?;
         self.record_selected_account(&accounts);
@@ -208,7 +210,8 @@ impl IbkrClient {
         *lock(&self.selected_account) = selected.map(str::to_owned);
     }
 
-    /// Has requests be about this account, where a login has several: each session begins with one of them.
+    /// Switches the session to `account` if the login has several. Each new session starts with a
+    /// default one.
     pub(super) async fn select_account(&self, account: &str) -> Result<(), BrokerError> {
         let selected = lock(&self.selected_account).clone();
         if selected.is_none_or(|selected| selected == account) {
@@ -221,7 +224,7 @@ impl IbkrClient {
         Ok(())
     }
 
-    /// Begins a session, unless somebody else has since.
+    /// Opens a session, unless another task has done so since `requested_at`.
     async fn ensure_session(
         &self,
         requested_at: Instant,
@@ -250,7 +253,7 @@ impl IbkrClient {
         result
     }
 
-    /// Opens a session; one that the user has elsewhere is not taken away.
+    /// Opens a session, without taking over one that the user has in another application.
     async fn open_session(&self, rejected_token: Option<&str>) -> Result<(), BrokerError> {
         let token = self.session.token(rejected_token).await?;
         let request = async |method, path: &str, body: Value| {
@@ -263,12 +266,12 @@ impl IbkrClient {
         let init = json!({"publish": true, "compete": false});
         let mut status = request(Method::POST, "/iserver/auth/ssodh/init", init).await?;
         for _ in 0..SESSION_READY_TIMEOUT_SECS {
-            // It says so with status 200.
+            // A competing session is reported with status 200.
             if status["competing"] == true {
                 return Err(action_required(COMPETING_SESSION));
             }
             if status["authenticated"] == true {
-                // Without it, nothing about orders is answered.
+                // Order endpoints fail until the accounts have been listed.
                 let accounts = request(Method::GET, "/iserver/accounts", Value::Null).await?;
                 self.record_selected_account(&accounts);
                 return Ok(());
@@ -279,7 +282,8 @@ impl IbkrClient {
         Err(action_required(NOT_LOGGED_IN))
     }
 
-    /// Ready once portfolios can be asked for. Gives their accounts, if that was asked just now.
+    /// Lists the portfolio accounts once per session, as IBKR requires. Returns them if they were
+    /// fetched by this call.
     pub(super) async fn portfolios(&self) -> Result<Option<Value>, BrokerError> {
         if self.portfolio_accounts_listed.load(Relaxed) {
             return Ok(None);
@@ -309,7 +313,8 @@ impl IbkrClient {
         Ok(response)
     }
 
-    /// Says that the session is wanted. It may have ended, and the broker says so with status 200.
+    /// Sends a keepalive, and reopens the session if the response (status 200) shows that it has
+    /// ended.
     pub(super) async fn tickle(&self) -> Result<Value, BrokerError> {
         let requested_at = Instant::now();
         let session = self.request(Method::POST, "/tickle", &json!({})).await?;
@@ -320,13 +325,13 @@ impl IbkrClient {
         Ok(session)
     }
 
-    /// Opens the stream of a session.
+    /// Opens the session's WebSocket stream.
     pub(super) async fn open_stream(&self) -> Result<WebSocket, BrokerError> {
         let session = self.tickle().await?;
         let session = session["session"].as_str().unwrap_or_default();
         let (cookie, query) = match self.session.token(None).await? {
             Some(token) => (format!("api={session}"), format!("?bearer_token={token}")),
-            // The gateway wants it in JSON.
+            // The Client Portal gateway expects the cookie as JSON.
             None => (
                 format!("api={}", json!({ "session": session })),
                 String::new(),
@@ -345,10 +350,11 @@ fn action_required([problem, remedy]: [&str; 2]) -> BrokerError {
     }
 }
 
-/// What can be had once in a while.
+/// Spaces out the requests to one endpoint by `PACING_INTERVAL`.
 pub(super) struct Pacer(Mutex<Instant>);
 
-/// Is held until the answer is there: how long a request took to reach the broker is not known.
+/// Held until the response arrives. The interval starts then, since it is unknown when the request
+/// reached the broker.
 pub(super) struct PacerGuard<'a>(tokio::sync::MutexGuard<'a, Instant>);
 
 impl Drop for PacerGuard<'_> {
@@ -358,14 +364,15 @@ impl Drop for PacerGuard<'_> {
 }
 
 impl Default for Pacer {
-    /// Somebody may have had it a moment before the start.
+    /// Starts as if just used, since a previous process may have made a request right before
+    /// startup.
     fn default() -> Self {
         Self(Mutex::new(Instant::now()))
     }
 }
 
 impl Pacer {
-    /// Ready once it can be had again; also a request that fails counts.
+    /// Waits until the endpoint may be called again. Failed requests count too.
     pub(super) async fn acquire(&self) -> PacerGuard<'_> {
         let last = self.0.lock().await;
         sleep_until((*last + PACING_INTERVAL).into()).await;

@@ -1,4 +1,4 @@
-//! The login of a program that proves who it is by a key of its own.
+//! OAuth login at IBKR, authenticated with a JWT signed by the client's private key.
 
 use std::time::{Duration, Instant};
 
@@ -17,32 +17,32 @@ use tokio::sync::Mutex;
 use super::BrokerError;
 use crate::{client::HttpClient, clock::BrokerClock, timestamp::now_ms};
 
-/// A signed text holds so long, in s.
+/// Validity of a signed JWT.
 const JWT_LIFETIME_SECS: u64 = 60;
-/// A login is renewed after this.
+/// Age at which an access token is renewed.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(20 * 3_600);
 
-/// What the broker has agreed with a program.
+/// OAuth client credentials registered with IBKR.
 #[derive(Clone, Debug)]
 pub(crate) struct IbkrCredentials {
     pub(crate) client_id: String,
-    /// The private key, in PEM.
+    /// RSA private key in PEM format.
     pub(crate) private_key: String,
     pub(crate) key_id: String,
-    /// The user's name at the broker.
+    /// The user's IBKR username.
     pub(crate) user: String,
-    /// The address that the program's requests come from.
+    /// IP address that the trader's requests come from.
     pub(crate) ip: String,
 }
 
 pub(super) struct Authenticator {
     client: HttpClient,
-    /// Where both kinds of tokens are had.
+    /// Origin of the two token endpoints.
     origin: String,
-    /// Without one, a person logs in at the gateway.
+    /// `None` if a person logs in at the Client Portal gateway instead.
     credentials: Option<IbkrCredentials>,
     token: Mutex<Option<(String, Instant)>>,
-    /// Signed texts hold for a minute of the broker's time.
+    /// The broker's clock, against which JWT expiry is checked.
     clock: BrokerClock,
 }
 
@@ -57,7 +57,8 @@ impl Authenticator {
         }
     }
 
-    /// What requests carry, if they carry anything; another one, if the broker has refused this.
+    /// Returns the bearer token, or `None` when using the gateway. Logs in again if the cached
+    /// token is `rejected_token` or has expired.
     pub(super) async fn token(
         &self,
         rejected_token: Option<&str>,
@@ -74,7 +75,7 @@ impl Authenticator {
         }
         let knew_skew = self.clock.is_skewed();
         let new = match self.log_in(credentials).await {
-            // Its answer has shown that our clock is wrong.
+            // The response revealed clock skew, so retry with corrected times.
             Err(BrokerError::Unauthorized(_)) if !knew_skew && self.clock.is_skewed() => {
                 self.log_in(credentials).await?
             }
@@ -151,7 +152,7 @@ fn parse_private_key(pem: &str) -> Result<RsaKeyPair, String> {
     pair.map_err(|error| format!("secret is no RSA key of 2048 to 4096 bits ({error})"))
 }
 
-/// A JSON Web Token.
+/// Signs `claims` as an RS256 JSON Web Token.
 fn sign_jwt(key: &RsaKeyPair, key_id: &str, claims: &Value) -> Result<String, String> {
     let head = json!({"alg": "RS256", "typ": "JWT", "kid": key_id});
     let parts = [&head, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));

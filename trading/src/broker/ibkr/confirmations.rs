@@ -1,20 +1,21 @@
-//! PURE: questions that the broker asks back before it takes an order.
+//! PURE: the confirmation prompts that IBKR sends before accepting an order.
 
 use serde_json::Value;
 
 use crate::limits::RiskLimits;
 
-/// Questions that are answered with yes: about market data, percentages, sizes and how stops work.
+/// Ids of the prompts that may be confirmed automatically. They concern market data, price
+/// percentages, order size and how stops work.
 const AUTO_CONFIRMED_IDS: [&str; 10] = [
     "o163", "o354", "o382", "o383", "o403", "o451", "o10151", "o10152", "o10153", "o10331",
 ];
 
-/// An order waits for a yes.
+/// A prompt that must be confirmed before IBKR accepts the order.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ConfirmationPrompt {
-    /// What the answer names.
+    /// Id to reply to.
     pub(super) id: String,
-    /// What it is about, in the broker's numbers.
+    /// IBKR's ids for the kinds of warning in the prompt.
     pub(super) message_ids: Vec<String>,
     pub(super) text: String,
 }
@@ -32,7 +33,8 @@ impl ConfirmationPrompt {
         })
     }
 
-    /// Whether the answer is yes, by the limits that the account has and by whether the order only closes a position.
+    /// Returns whether to confirm, given the account's risk limits and whether the order only
+    /// closes a position.
     pub(super) fn should_confirm(&self, limits: &RiskLimits, only_closes: bool) -> bool {
         let is_harmless = |kind: &String| {
             AUTO_CONFIRMED_IDS.contains(&&**kind) && limits.allows_confirmation(kind, only_closes)
@@ -60,7 +62,7 @@ mod tests {
         assert!(confirms(&["o354"]));
         assert!(!confirms(&["o354", "o9"]));
         assert!(!confirms(&[]));
-        // Who limits the shares of an order has not said how far from the last price it may be.
+        // A limit on shares does not authorize a price far from the last one.
         let limits: RiskLimits = toml::from_str("order_shares = 100").unwrap();
         assert!(should_confirm(&["o383", "o354"], &limits));
         assert!(!should_confirm(&["o163"], &limits));

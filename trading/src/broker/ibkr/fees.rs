@@ -1,5 +1,5 @@
-//! PURE: fees of Interactive Brokers. Each trade has its commission, though not at once: the stream
-//! that tells trades has none.
+//! PURE: Interactive Brokers' commissions. Each trade gets its commission after a delay, and the
+//! trade stream omits it.
 
 use serde_json::Value;
 
@@ -8,11 +8,11 @@ use crate::{
     fees::{Charge, ChargeKind},
 };
 
-/// Until then, 0 may stand for a commission that is not known yet, unless another part of the order has one: the first
-/// pays the least that an order costs. In ms.
+/// Age until which a commission of 0 may mean "not known yet", unless another execution of the
+/// order has one (the first pays the order's minimum).
 const COMMISSION_FINAL_AFTER_MS: u64 = 24 * 3_600_000;
 
-/// What is charged for the trades of an account.
+/// Extracts the commissions from an account's trades.
 pub(super) fn parse_charges(
     trades: &Value,
     account: &str,
@@ -29,7 +29,7 @@ pub(super) fn parse_charges(
     let mut named: Vec<(&str, &Value)> = own
         .filter_map(|row| Some((row["execution_id"].as_str()?, row)))
         .collect();
-    // So that the last correction counts.
+    // Sort so that the latest correction wins.
     named.sort_by_key(|(id, _)| *id);
     let paid = named
         .iter()
@@ -55,8 +55,8 @@ pub(super) fn parse_charges(
     Ok(charges.collect())
 }
 
-/// What a trade is called, however often it is corrected: that changes "only the digits after the final period" (TWS API,
-/// `Execution.ExecId`).
+/// Returns an execution id without its correction suffix. A correction changes "only the digits
+/// after the final period" (TWS API, `Execution.ExecId`).
 pub(super) fn base_execution_id(id: &str) -> &str {
     match id.rsplit_once('.') {
         Some((base_execution_id, _)) if base_execution_id.matches('.').count() == 2 => {
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// The first is the example of the Web API's OpenAPI 2.28.
+    /// The first trade is the example in the Web API's OpenAPI 2.28.
     #[test]
     fn commission_is_unknown_until_reported() {
         let trade = json!({
@@ -102,11 +102,11 @@ mod tests {
             let fee = read(json!([with(commission)]), days).remove(0).fee;
             fee.map(|fee| fee.to_string())
         };
-        // Recorded trades have a number.
+        // Recorded trades have a JSON number.
         for value in [json!("1.01"), json!(1.01)] {
             assert_eq!(fee(value, 0).as_deref(), Some("1.01"));
         }
-        // So the TWS API writes what it does not know.
+        // Ways in which the TWS API writes an unknown value.
         for unknown in [
             json!(null),
             json!(""),

@@ -1,4 +1,4 @@
-//! The fills in Interactive Brokers' list of trades. It has seven days, and no pages.
+//! Fills from Interactive Brokers' trade list, which covers seven days and is not paginated.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// How long a fill waits for its symbol's contract before it counts as that of another listing.
+/// Time for which a fill's contract lookup is retried before the fill counts as another listing's.
 const LOOKUP_RETRY_MS: u64 = 24 * 3_600_000;
 
 impl Ibkr {
@@ -27,14 +27,15 @@ impl Ibkr {
         // A login may have several accounts.
         let is_own = |row: &&Value| row["account"].as_str().is_none_or(|of| of == account);
         let mut fills: Vec<Fill> = rows.iter().filter(is_own).filter_map(parse_fill).collect();
-        // A row has no currency, so only its contract tells a US stock from another with its symbol.
+        // Rows have no currency, so only the contract id distinguishes a US stock from a foreign
+        // one with the same symbol.
         let symbols = fills.iter().filter(|it| it.instrument.is_tradable());
         let symbols: HashSet<String> = symbols.map(|fill| fill.symbol.clone()).collect();
         for symbol in symbols {
             let is_of_symbol = |fill: &Fill| fill.symbol == symbol && fill.instrument.is_tradable();
             let contract = match self.contract_id(&symbol).await {
                 Err(BrokerError::Rejected(_)) => None,
-                // The broker omits delisted symbols for good, and others for a moment.
+                // IBKR omits delisted symbols permanently, and others temporarily.
                 Err(BrokerError::Indeterminate(_)) => {
                     fills
                         .retain(|fill| !is_of_symbol(fill) || fill.at + LOOKUP_RETRY_MS < now_ms());
@@ -64,7 +65,7 @@ fn parse_fill(row: &Value) -> Option<Fill> {
         at: row["trade_time_r"].as_u64()?,
         symbol: match (instrument.class, text("contract_description_2")) {
             (AssetClass::Stock, _) => symbol.replace(' ', "."),
-            // The symbol of an option is that of its stock.
+            // An option's `symbol` is that of its underlying.
             (_, Some(contract)) => format!("{symbol} {contract}"),
             (_, None) => format!("{symbol} {}", text("sec_type")?),
         },

@@ -1,4 +1,4 @@
-//! Looking up orders: the broker's lists, and what they say of one order.
+//! Order lookup at IBKR: fetches and caches the lists needed to reconcile an order.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -21,39 +21,41 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// A list is asked for again after this.
+/// Time for which a fetched order list is reused.
 const ORDER_LIST_TTL: Duration = Duration::from_secs(5);
-/// The first answers of a session say nothing. So many are waited for at once.
+/// Maximum consecutive fetches of the order list. The first response of a session is always
+/// incomplete.
 const MAX_LIST_ATTEMPTS: usize = 2;
 
-/// What the broker has said that is needed again.
+/// Cached lists and pacing state for order lookups.
 #[derive(Default)]
 pub(super) struct ListCache {
-    /// The last list of orders, and when it was had. One at a time asks for another.
+    /// The last order list and its fetch time. The lock ensures one fetch at a time.
     orders: tokio::sync::Mutex<Option<(Instant, Arc<OrderList>)>>,
     orders_pacer: Pacer,
     trades_pacer: Pacer,
-    /// The session that has asked for trades before.
+    /// Generation of the session that last fetched the trade list.
     trades_session: Mutex<Option<u32>>,
-    /// Why exits were refused, by the names of their entries, until it is known which they are.
+    /// Rejection reasons of exits, by their entry's client id, kept until the rejected exits are
+    /// identified.
     leg_errors: Mutex<HashMap<String, Vec<String>>>,
 }
 
 impl ListCache {
-    /// Exits of this order are refused.
+    /// Records why exits of an entry order were rejected.
     pub(super) fn record_leg_errors(&self, entry: String, reasons: Vec<String>) {
         lock(&self.leg_errors).insert(entry, reasons);
     }
 
-    /// An order has changed: what is known is older.
+    /// Drops the cached order list after an order has changed.
     pub(super) async fn invalidate(&self) {
         self.orders.lock().await.take();
     }
 }
 
 impl Ibkr {
-    /// The orders of the day. The last list will do if it is fresh and has what is looked for; else it is asked for
-    /// again while it may lack something.
+    /// Returns today's orders. Reuses the cached list if it is fresh and `is_sufficient`; otherwise
+    /// fetches it, retrying while it may be incomplete.
     pub(super) async fn orders(
         &self,
         is_sufficient: impl Fn(&OrderList) -> bool + Send,
@@ -71,7 +73,7 @@ impl Ibkr {
             attempts += 1;
             let _permit = self.list_cache.orders_pacer.acquire().await;
             self.client.rate_limiter.ready().await;
-            // `force=true` would have it forget what it knows, and answer nothing.
+            // `force=true` would clear IBKR's cache and return an empty list.
             let path = format!("/iserver/account/orders?accountId={account}");
             let response = self.client.get(&path).await?;
             let orders = Arc::new(OrderList::parse(&response, account)?);
@@ -82,7 +84,7 @@ impl Ibkr {
         }
     }
 
-    /// The trades of the last days.
+    /// Fetches the trades of the last seven days.
     pub(super) async fn trades(&self) -> Result<Value, BrokerError> {
         loop {
             let _permit = self.list_cache.trades_pacer.acquire().await;
@@ -97,7 +99,8 @@ impl Ibkr {
         }
     }
 
-    /// An order by itself. None, if the broker does not tell: that proves nothing.
+    /// Fetches a single order's status. `None` means that IBKR did not report it, which proves
+    /// nothing.
     async fn fetch_order_status(&self, id: &str) -> Result<Option<OrderReport>, BrokerError> {
         let path = format!("/iserver/account/order/status/{id}");
         match self.client.get(&path).await {
@@ -107,7 +110,7 @@ impl Ibkr {
         }
     }
 
-    /// What the broker has of an order. None, if it says that it does not have it.
+    /// Determines an order's state. Returns `None` if the broker definitely does not have it.
     pub(super) async fn find_order(
         &self,
         order: &Order,
@@ -148,7 +151,7 @@ impl Ibkr {
                     };
                     let orders = match self.orders(is_sufficient).await {
                         Ok(orders) => orders,
-                        // What is known already is not held back.
+                        // Fall back to the single-order status rather than fail.
                         Err(_) if evidence.status_report.is_some() => Arc::default(),
                         Err(error) => return Err(error),
                     };
@@ -161,8 +164,8 @@ impl Ibkr {
 }
 
 impl Ibkr {
-    /// The same with what has become of the stop that goes with it, if it takes the profit of held shares: that tells
-    /// why it has ended.
+    /// Refreshes the stop leg in an OCO order's report. The stop's state explains why the
+    /// take-profit ended.
     async fn refresh_oco_stop(
         &self,
         order: &Order,
@@ -175,7 +178,7 @@ impl Ibkr {
                 *stop = known;
                 continue;
             }
-            // It is of an earlier session.
+            // The stop is from an earlier session.
             let orders = self.orders(|orders| orders.find_by_id(&stop.id).is_some());
             if let Some(row) = orders.await?.find_by_id(&stop.id) {
                 *stop = self::parse_report(row)?;
@@ -185,7 +188,7 @@ impl Ibkr {
     }
 }
 
-/// Whether it is the broker's own name for an order; -1 would stand for all.
+/// Returns whether `id` is a valid IBKR order id. In particular, -1 would mean all orders.
 pub(super) fn is_order_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_digit())
 }

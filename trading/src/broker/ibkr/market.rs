@@ -1,4 +1,4 @@
-//! Prices and hours, from Interactive Brokers' market data.
+//! Prices and market hours from Interactive Brokers.
 
 use std::time::Duration;
 
@@ -13,22 +13,22 @@ use crate::{
     hours::{MarketHours, TradingSession, from_new_york},
 };
 
-/// The market is not closed for longer.
+/// Number of days to search for the next session. The market is never closed for longer.
 const MAX_CLOSED_DAYS: i64 = 8;
 const EXCHANGE_TIME_ZONE: &str = "America/New_York";
 
-/// The field of the last price.
 const LAST_PRICE_FIELD: &str = "31";
-/// The first answer about a contract only begins to collect its data; from one to the next.
+/// Number of snapshot requests, and the delay between them. The first request for a contract only
+/// starts collecting data.
 const SNAPSHOT_ATTEMPTS_AND_DELAY: (u32, Duration) = (4, Duration::from_millis(500));
 
 impl Ibkr {
-    /// What a share was last traded for.
+    /// Fetches a stock's last trade price.
     pub(super) async fn fetch_last_price(
         &self,
         symbol: &str,
     ) -> Result<Option<Decimal>, BrokerError> {
-        // Data is refused to a session that has not listed its accounts.
+        // Market data requires that the session has listed its accounts.
         self.account().await?;
         let contract = self.contract_id(symbol).await?;
         let path =
@@ -44,7 +44,7 @@ impl Ibkr {
         Ok(None)
     }
 
-    /// What new positions may cost; none, if the broker does not say it.
+    /// Fetches the buying power, or `None` if IBKR does not report it.
     pub(super) async fn buying_power(&self, account: &str) -> Option<Decimal> {
         self.client.rate_limiter.ready().await;
         let summary = self
@@ -54,7 +54,7 @@ impl Ibkr {
         parse_decimal(&summary.ok()?["buyingpower"]["amount"])
     }
 
-    /// The hours of the shares of an exchange that everybody knows: they are those of all.
+    /// Fetches the trading schedule of AAPL on NASDAQ, which stands in for all US stocks.
     pub(super) async fn fetch_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         let path = "/trsrv/secdef/schedule?assetClass=STK&symbol=AAPL&exchange=NASDAQ&exchangeFilter=NASDAQ";
         let found = self.client.get(path).await?;
@@ -66,8 +66,8 @@ impl Ibkr {
     }
 }
 
-/// The sessions of the days from this one on. A day of January 2000 stands for all days of its name, and any other
-/// for itself: a holiday, or half a day.
+/// Parses the sessions starting at `from`. A date in January 2000 is the default for its weekday;
+/// any other date is an exception, such as a holiday or half day.
 fn parse_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
     let venues = found.as_array().into_iter().flatten();
     let mut own = venues.filter(|it| {
@@ -87,13 +87,13 @@ fn parse_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
         let (year, month, day) = date.to_calendar_date();
         let exact_date =
             year.unsigned_abs() * 10_000 + u32::from(u8::from(month)) * 100 + u32::from(day);
-        // It was a Saturday.
+        // 2000-01-01 was a Saturday.
         let weekday_date =
             20_000_101 + u32::from((date.weekday().number_days_from_monday() + 2) % 7);
         let schedule = named(exact_date).or_else(|| named(weekday_date))?;
         let names = ["sessions", "tradingtimes", "tradingTimes"];
         let hours = names.iter().map(|name| match &schedule[*name] {
-            // Both are seen.
+            // Both an array and a single object have been observed.
             Value::Array(several) => &several[..],
             one => std::slice::from_ref(one),
         });
@@ -110,7 +110,7 @@ fn parse_sessions(found: &Value, from: Date) -> Vec<TradingSession> {
     trading_sessions.collect()
 }
 
-/// A letter before it says that it is yesterday's, or that trading is halted.
+/// Parses the last price. A letter prefix marks yesterday's close or a trading halt.
 fn parse_last_price(found: &Value) -> Option<Decimal> {
     let price = match &found[LAST_PRICE_FIELD] {
         Value::String(text) => {
@@ -135,7 +135,7 @@ mod tests {
                    "sessions": [{"openingTime": opens, "closingTime": closes, "prop": "LIQUID"}],
                    "tradingtimes": [{"openingTime": "0400", "closingTime": "2000", "cancelDayOrders": "Y"}]})
         };
-        // Any Monday to any Friday; half a day on Thursday, and none on Friday.
+        // Weekday defaults, then a half day on Thursday and a holiday on Friday.
         let mut all: Vec<Value> = (20_000_103..=20_000_107)
             .map(|date| day(date, "0930", "1600"))
             .collect();

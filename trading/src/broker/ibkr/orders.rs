@@ -1,13 +1,13 @@
-//! PURE: the broker's lists of orders and trades, and what they prove of one order.
+//! PURE: parsing of IBKR's order and trade lists, and what each response proves about an order.
 //!
-//! | what it says | what that proves |
+//! | response | conclusion |
 //! |---|---|
-//! | the status of an order, or its row in the list of the day | it is there, as that says |
-//! | 503 in place of its status | nothing: the broker is slow, or has forgotten an order of an earlier day |
-//! | the list of the day (`"snapshot": true`), without it | it is not open, and has not ended today |
-//! | any other list, without it | nothing: the first of a session is empty, a long one is cut |
-//! | trades under its name | so much of it was filled |
-//! | no trades, when a session asks for the first time | nothing |
+//! | the order's status, or its row in today's list | the order exists in that state |
+//! | 503 instead of its status | none: IBKR is slow, or has dropped an earlier day's order |
+//! | today's list (`"snapshot": true`) without it | the order is not open and did not end today |
+//! | any other list without it | none: a session's first list is empty, a long one truncated |
+//! | trades with its client id | that quantity was filled |
+//! | no trades, in a session's first request | none |
 
 use std::collections::HashSet;
 
@@ -21,18 +21,18 @@ use crate::{
     order_types::OrderType,
 };
 
-/// A list of the day has no more orders than that: others may be left out.
+/// Size at which IBKR truncates the order list.
 const MAX_LISTED_ORDERS: usize = 1_000;
-/// What is said of a refusal without a reason.
+/// Reason reported for a rejection without a message.
 pub(super) const NO_REASON: &str = "refused, and no reason is given";
-/// The same of an exit that should be there.
+/// Reason reported for an exit that should exist but is not listed.
 const MISSING_EXIT_REASON: &str = "the broker does not have this exit";
 
-/// A list of the account's orders.
+/// The account's orders, as listed by IBKR.
 #[derive(Debug, Default)]
 pub(super) struct OrderList {
     rows: Vec<Value>,
-    /// Whether an order that is not there is neither open nor has ended today.
+    /// Whether absence from the list proves that an order is neither open nor ended today.
     pub(super) is_complete: bool,
 }
 
@@ -51,21 +51,21 @@ impl OrderList {
     }
 
     pub(super) fn find(&self, order: &Order) -> Option<&Value> {
-        // Exits have no names there.
+        // Exits have no client id at IBKR.
         let name = (!order.is_leg).then(|| json!(order.client_id()));
         let named = |row: &&Value| Some(&row["order_ref"]) == name.as_ref();
         let by_id = || self.find_by_id(known_broker_id(order)?);
         self.rows.iter().find(named).or_else(by_id)
     }
 
-    /// An order by its number.
+    /// Finds an order's row by broker id.
     pub(super) fn find_by_id(&self, id: &str) -> Option<&Value> {
         let mut rows = self.rows.iter();
         rows.find(|row| parse_id(&row["orderId"]).as_deref() == Some(id))
     }
 
-    /// The exits of an order that stands there as `entry`: the one that takes the profit first. None, while it is not
-    /// known of both what became of them. `refused` are the reasons for which the broker has refused some.
+    /// Returns the reports of the exits of broker order `entry`, take-profit first, or `None` until
+    /// both are accounted for. `leg_errors` holds the reasons for any rejected exits.
     pub(super) fn find_exits(
         &self,
         order: &Order,
@@ -89,7 +89,7 @@ impl OrderList {
             found.push(row.map(parse_report).transpose()?);
         }
         let missing = found.iter().filter(|exit| exit.is_none()).count();
-        // They are listed with their entry, a little later.
+        // Exits are listed slightly later than their entry.
         let is_conclusive = self.is_complete || self.find(order).is_some();
         if missing > leg_errors.len() && !(is_late && is_conclusive) {
             return Ok(None);
@@ -107,7 +107,7 @@ impl OrderList {
         Ok(Some(exit_reports.collect()))
     }
 
-    /// All that are there; a failure, if that says nothing.
+    /// Converts all rows. Fails if the list is empty and incomplete, which proves nothing.
     pub(super) fn to_listed_orders(&self) -> Result<Vec<ListedOrder>, BrokerError> {
         match self.is_complete || !self.rows.is_empty() {
             true => self.rows.iter().map(parse_listed_order).collect(),
@@ -116,18 +116,18 @@ impl OrderList {
     }
 }
 
-/// The broker's name for an order, as it has said before, or a person.
+/// Returns an order's broker id, from its last report or from manual resolution.
 pub(super) fn known_broker_id(order: &Order) -> Option<&String> {
     let report = order.last_report.as_ref().map(|report| &report.id);
     report.or(order.resolved_broker_id.as_ref())
 }
 
-/// The broker has not answered what was asked for.
+/// Error for an order list that is not available yet.
 pub(super) fn list_not_ready() -> BrokerError {
     BrokerError::Indeterminate("the broker does not say yet which orders it has".into())
 }
 
-/// An order of which nothing is filled, as far as is known.
+/// Builds a report without fills.
 pub(super) fn unfilled_report(id: String, standing: BrokerStatus, status: &str) -> OrderReport {
     OrderReport {
         id,
@@ -137,12 +137,13 @@ pub(super) fn unfilled_report(id: String, standing: BrokerStatus, status: &str) 
     }
 }
 
-/// An exit that is not there.
+/// Builds the report of an exit that was rejected or is missing.
 pub(super) fn missing_exit_report(reason: &str) -> OrderReport {
     unfilled_report(String::new(), BrokerStatus::Rejected, reason)
 }
 
-/// Whether a row is the exit of this kind. Rows of exits name their entry, though no document says so.
+/// Returns whether a row is the order's exit of this type. Exit rows have a `parentId`, although
+/// that is undocumented.
 fn is_exit(row: &Value, order: &Order, entry: &str, kind: OrderType) -> bool {
     if order.request.oco_stop.is_some() {
         return row["order_ref"] == order.oco_stop_client_id();
@@ -166,8 +167,8 @@ fn is_exit(row: &Value, order: &Order, entry: &str, kind: OrderType) -> bool {
         && price == kind.limit().or(kind.stop())
 }
 
-/// The limit and the stop of an order in a list, where it has them. Rows of a paper account in 2026 have `stop_price`
-/// for a stop; a stop alone may have it as its only price, as it is sent.
+/// Parses the limit and stop prices of a listed order. Paper account rows in 2026 have
+/// `stop_price`; a plain stop may instead have it in `price`, as it was sent.
 fn parse_prices(row: &Value) -> (Option<Decimal>, Option<Decimal>) {
     let stop = parse_price(&row["stop_price"]).or_else(|| parse_price(&row["auxPrice"]));
     let kind = row["origOrderType"].as_str().unwrap_or_default();
@@ -177,8 +178,8 @@ fn parse_prices(row: &Value) -> (Option<Decimal>, Option<Decimal>) {
     }
 }
 
-/// An order, as it stands by itself or in a list: the names of its parts differ, and those in recordings differ from
-/// those in the documents.
+/// Parses an order from its status response or its list row. Field names differ between the two,
+/// and between recordings and the documentation.
 pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     let any = |names: &[&str]| {
         let mut values = names.iter().map(|name| &order[*name]);
@@ -204,7 +205,7 @@ pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
         id,
         status: match (status, reason) {
             ("Filled", _) if !filled.is_zero() && Some(filled) >= size => BrokerStatus::Filled,
-            // Nothing more becomes of it: it cannot even be canceled.
+            // An inactive order is final: it cannot even be canceled.
             ("Inactive", _) | ("Cancelled", Some(_)) => BrokerStatus::Rejected,
             ("Cancelled", None) => BrokerStatus::Canceled,
             _ => BrokerStatus::Open,
@@ -216,10 +217,10 @@ pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
         },
         filled,
         cost: filled * price.unwrap_or_default(),
-        // Any change of an order sets this time.
+        // Any change to the order updates this time, so trust it only once filled.
         filled_at: (order["lastExecutionTime_r"].as_u64()).filter(|_| status == "Filled"),
         is_cost_from_average: true,
-        // Splits change it, and people do.
+        // Splits and users can change the terms.
         current_terms: size
             .filter(|size| !size.is_zero())
             .map(|quantity| CurrentTerms {
@@ -231,7 +232,8 @@ pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     })
 }
 
-/// The same order by itself and in the list: the list may be older, and knows prices, and why an order was refused.
+/// Merges an order's status with its list row. The row may be older, but has the prices and the
+/// rejection reason.
 pub(super) fn merge_reports(
     single: Option<OrderReport>,
     listed: Option<OrderReport>,
@@ -257,7 +259,8 @@ pub(super) fn merge_reports(
     }
 }
 
-/// What trades say of an order that the broker's list does not have any more. None, if that is nothing new.
+/// Builds a report from the trades of an order that is no longer listed. Returns `None` if they
+/// show nothing new.
 pub(super) fn report_from_trades(trades: &Value, order: &Order) -> Option<OrderReport> {
     let (name, report) = (json!(order.client_id()), order.last_report.as_ref());
     let is_match = |trade: &&Value| {
@@ -275,7 +278,7 @@ pub(super) fn report_from_trades(trades: &Value, order: &Order) -> Option<OrderR
     }
     let known = report.map_or(Decimal::ZERO, |report| report.filled);
     let is_filled = filled >= order.quantity();
-    // That the rest is gone must be said more than once.
+    // Leave it open: the remainder counts as gone only after being missing repeatedly.
     let status = match is_filled {
         true => BrokerStatus::Filled,
         false => BrokerStatus::Open,
@@ -300,7 +303,7 @@ fn parse_listed_order(order: &Value) -> Result<ListedOrder, BrokerError> {
         client_id: text("order_ref"),
         symbol: match instrument.class {
             AssetClass::Stock => text("ticker").replace(' ', "."),
-            // The ticker of an option is that of its stock.
+            // An option's ticker is that of its underlying.
             _ => describe_instrument(order),
         },
         instrument,
@@ -317,7 +320,7 @@ fn parse_listed_order(order: &Value) -> Result<ListedOrder, BrokerError> {
     })
 }
 
-/// A name for an instrument that is no stock, and that no stock has.
+/// Builds a symbol for a non-stock instrument that cannot collide with a stock's.
 fn describe_instrument(order: &Value) -> String {
     let text = |name: &str| order[name].as_str().filter(|it| !it.is_empty());
     match (

@@ -1,4 +1,4 @@
-//! PURE: funds and positions of an account.
+//! PURE: parsing of IBKR's balances and positions.
 
 use rust_decimal::Decimal;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::{
     instrument::{AssetClass, Instrument, USD},
 };
 
-/// What an account has won or lost today, in all its parts; none, if it is not said.
+/// Sums today's profit or loss over the account's segments. Returns `None` if none is reported.
 pub(super) fn parse_daily_pnl(number: &str, profits: &Value) -> Option<Decimal> {
     let parts = profits.as_object()?.iter();
     let matching = parts.filter(|(part, _)| part.split('.').next() == Some(number));
@@ -21,7 +21,7 @@ pub(super) fn parse_daily_pnl(number: &str, profits: &Value) -> Option<Decimal> 
         .reduce(|sum, profit| sum + profit)
 }
 
-/// What an account is worth. A sum that is missing is not 0: then it is not known, and that is a failure.
+/// Parses the account's balances. A missing balance is an error rather than 0.
 pub(super) fn parse_ledger(ledger: &Value) -> Result<AccountSnapshot, BrokerError> {
     let sum = |name: &str| {
         let reason = format!("the broker does not say its {name}");
@@ -36,7 +36,7 @@ pub(super) fn parse_ledger(ledger: &Value) -> Result<AccountSnapshot, BrokerErro
     })
 }
 
-/// The currency that the sums are in, as far as the ledger tells: those in others have a rate.
+/// Infers the base currency from the ledger: it is the only one with an exchange rate of 1.
 fn base_currency(ledger: &Value) -> Option<String> {
     let all = ledger.as_object()?.iter();
     let own = all.filter(|(name, sums)| {
@@ -49,8 +49,8 @@ fn base_currency(ledger: &Value) -> Option<String> {
     }
 }
 
-/// What is held of a share. The list without a cache has other names than the one with pages. Shares that it does not
-/// name are not sold: that is a failure, too.
+/// Parses a position from the cached or the uncached endpoint, whose field names differ. A missing
+/// symbol or quantity is an error, so that the position is not mistaken for closed.
 pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
     let any = |names: [&str; 2]| names.into_iter().find_map(|name| parse_decimal(&row[name]));
     let symbol = ["description", "contractDesc"].map(|name| row[name].as_str());
@@ -84,7 +84,7 @@ pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
     })
 }
 
-/// The instrument of a position, an order or a fill.
+/// Parses the instrument of a position, order or fill.
 pub(super) fn parse_instrument(row: &Value) -> Instrument {
     let any = |names: &[&str]| names.iter().find_map(|name| row[*name].as_str());
     let class = match any(&["secType", "assetClass", "sec_type"]) {
@@ -127,7 +127,7 @@ mod tests {
             Decimal::new(25, 1)
         );
         assert!(parse_ledger(&json!({})).is_err());
-        // As recorded on a paper account: with pages, and without a cache.
+        // Recorded on a paper account, from the paginated and the uncached endpoint.
         for recorded in [
             json!({"contractDesc": "BRK B", "position": 3.0, "mktPrice": 584.68, "mktValue": 1754.04,
                    "unrealizedPnl": 1.1, "currency": "USD"}),
@@ -139,7 +139,7 @@ mod tests {
             assert_eq!(row.value, Decimal::new(175_404, 2));
             assert!(!row.lacks_price);
         }
-        // Such fields are missing now and then.
+        // Price fields are sometimes missing.
         let unpriced = json!({"contractDesc": "QQQ", "position": 3.0});
         assert!(parse_position(&unpriced).unwrap().lacks_price);
         assert!(parse_position(&json!({"contractDesc": "QQQ"})).is_err());

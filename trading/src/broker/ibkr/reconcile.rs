@@ -1,5 +1,5 @@
-//! PURE: the state of an order, as far as the broker's answers prove it. `orders` says what proves
-//! what.
+//! PURE: reconciles an order with IBKR's responses. The `orders` module lists what each response
+//! proves.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -11,34 +11,34 @@ use crate::{
     order::{BrokerStatus, Order, OrderReport},
 };
 
-/// What the broker has said of an order.
+/// The responses collected so far about one order.
 pub(super) struct OrderEvidence<'a> {
     pub(super) order: &'a Order,
-    /// By itself.
+    /// Result of the single-order status request.
     pub(super) status_report: Option<OrderReport>,
-    /// The last list, once there is one.
+    /// The order list, once fetched.
     pub(super) orders: Option<Arc<OrderList>>,
     pub(super) trades: Option<Value>,
-    /// Orders that are known to be others.
+    /// Broker ids known to belong to other orders.
     pub(super) claimed: &'a HashSet<String>,
-    /// Why exits of it were refused.
+    /// Rejection reasons of the order's exits.
     pub(super) leg_errors: Vec<String>,
-    /// Whether the broker has had time enough to list its exits.
+    /// Whether IBKR has had enough time to list the exits.
     pub(super) are_exits_overdue: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LookupResult {
     Found(OrderReport),
-    /// It is there, and has exits that are not listed yet.
+    /// The order exists, but its exits are not listed yet.
     FoundWithoutExits(OrderReport),
-    /// The broker says that it does not have it, or no longer.
+    /// The broker does not have the order, or no longer has it.
     Absent,
-    /// It depends on the list of orders.
+    /// The order list must be fetched to decide.
     NeedsOrderList,
-    /// It depends on the trades.
+    /// The trade list must be fetched to decide.
     NeedsTrades,
-    /// The broker does not say.
+    /// The responses prove nothing.
     Inconclusive,
 }
 
@@ -47,7 +47,7 @@ impl OrderEvidence<'_> {
         self.evaluate_with(self.orders.as_deref())
     }
 
-    /// What would follow from this list.
+    /// Evaluates the evidence using the given order list.
     pub(super) fn evaluate_with(
         &self,
         orders: Option<&OrderList>,
@@ -55,10 +55,10 @@ impl OrderEvidence<'_> {
         let report = self.order.last_report.as_ref();
         let legs = report.map(|report| report.legs.clone()).unwrap_or_default();
         let lacks_exits = self.order.has_exits() && legs.is_empty();
-        // An order by itself says no prices.
+        // The single-order status has no prices.
         let lacks_prices = |report: &OrderReport| self.order.is_modifying() && report.is_open();
         let Some(orders) = orders else {
-            // Why it was refused, only the list may know.
+            // Only the list may have the rejection reason.
             let is_clear = |report: &&OrderReport| {
                 !lacks_exits && !lacks_prices(report) && report.status != BrokerStatus::Rejected
             };
@@ -91,7 +91,8 @@ impl OrderEvidence<'_> {
         );
         Ok(match exits? {
             Some(legs) => LookupResult::Found(OrderReport { legs, ..found }),
-            // It is looked at until it is known who guards what it has bought.
+            // Report it as open, so that it is polled until the exits protecting its fills are
+            // known.
             None if !found.filled.is_zero() => LookupResult::FoundWithoutExits(OrderReport {
                 status: BrokerStatus::Open,
                 ..found

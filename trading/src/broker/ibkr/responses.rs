@@ -1,4 +1,4 @@
-//! PURE: the broker's answers to a new order, which always have status 200.
+//! PURE: parsing of IBKR's responses to new and modified orders, which always have status 200.
 
 use serde_json::{Value, json};
 
@@ -13,17 +13,18 @@ use crate::{
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum OrderResponse {
-    /// It is there. Of its exits these are refused, and the broker does not say which they are.
+    /// The order was accepted. The strings are the reasons for rejected exits; IBKR does not say
+    /// which exits.
     Accepted(Box<OrderReport>, Vec<String>),
     Rejected(String),
-    /// It wants a yes first.
+    /// The order needs confirmation first.
     NeedsConfirmation(ConfirmationPrompt),
 }
 
-/// The rows of an answer about orders, or what else it says.
+/// Returns the order rows of a response, or the rejection or prompt that it contains instead.
 fn order_rows(response: &Value) -> Result<Result<Vec<&Value>, OrderResponse>, BrokerError> {
     if let Some(error) = response["error"].as_str() {
-        // It has the order already, or somebody else's has made the question void: look.
+        // The order already exists, or another request invalidated the prompt. Either way, poll.
         let is_unclear = ["already registered", "reply id not found"];
         return match is_unclear.iter().any(|text| error.contains(text)) {
             true => Err(BrokerError::Indeterminate(error.to_owned())),
@@ -33,7 +34,7 @@ fn order_rows(response: &Value) -> Result<Result<Vec<&Value>, OrderResponse>, Br
     if let Some(text) = response["text"].as_str() {
         return Ok(Err(OrderResponse::Rejected(text.to_owned())));
     }
-    // One by itself may come without a list.
+    // A single row may come without an array.
     let order_rows = match response {
         Value::Array(order_rows) => &order_rows[..],
         row => std::slice::from_ref(row),
@@ -49,14 +50,14 @@ fn unidentified_order() -> BrokerError {
     BrokerError::Indeterminate("the broker does not say which order it has taken".into())
 }
 
-/// An order that the broker has taken, as far as its answer says it.
+/// Builds the report of an accepted order from its response row.
 fn accepted_report(row: &Value) -> OrderReport {
     let id = parse_id(&row["order_id"]).unwrap_or_default();
     let status = row["order_status"].as_str().unwrap_or("taken");
     unfilled_report(id, BrokerStatus::Open, status)
 }
 
-/// Reads the answer to a change of an order that is there.
+/// Parses the response to a modification.
 pub(super) fn modify_outcome(response: &Value) -> Result<OrderResponse, BrokerError> {
     let rows = match order_rows(response)? {
         Ok(rows) => rows,
@@ -70,7 +71,8 @@ pub(super) fn modify_outcome(response: &Value) -> Result<OrderResponse, BrokerEr
     })
 }
 
-/// Reads an answer. One that leaves open whether the order is there is a failure: then it is looked for.
+/// Parses the response to a new order. An ambiguous response is an error, so that the order gets
+/// polled.
 pub(super) fn parse_order_response(
     response: &Value,
     order: &Order,
@@ -89,7 +91,7 @@ pub(super) fn parse_order_response(
         let stop =
             exits.find(|row| order.request.oco_stop.is_some() && rejection_reason(row).is_none());
         if let Some(stop) = stop {
-            // The stop of held shares stands without it.
+            // The OCO stop was accepted without its take-profit.
             let id = parse_id(&entry["order_id"]).unwrap_or_default();
             let report = OrderReport {
                 legs: vec![accepted_report(stop)],
@@ -97,7 +99,7 @@ pub(super) fn parse_order_response(
             };
             return Ok(OrderResponse::Accepted(report.into(), vec![]));
         }
-        // The reason may stand with the exit for which all were refused.
+        // The reason may be on the exit that caused the rejection.
         let mut reasons = [reason].into_iter().chain(rejected);
         let reason = reasons.find(|reason| !reason.is_empty());
         return Ok(OrderResponse::Rejected(
@@ -111,8 +113,8 @@ pub(super) fn parse_order_response(
     ))
 }
 
-/// The row of the order itself. Its exits stood before it whenever that was recorded, and no document gives an order:
-/// it has the name that we gave it, and exits have its number.
+/// Finds the entry order's row. Row order is undocumented (exits came first in all recordings), so
+/// match by client id, or else by the absence of a parent id.
 fn find_entry_row<'a>(rows: &[&'a Value], order: &Order) -> Option<&'a Value> {
     let name = json!(order.client_id());
     let mut all = rows.iter().copied();
@@ -121,11 +123,11 @@ fn find_entry_row<'a>(rows: &[&'a Value], order: &Order) -> Option<&'a Value> {
     }
     let others = rows.iter().copied();
     let mut others = others.filter(|row| row["parent_order_id"].is_null());
-    // Several that are alike may each be it.
+    // Several rows without a parent are ambiguous.
     others.next().filter(|_| others.next().is_none())
 }
 
-/// Why a part of an order is refused, if it is: such a row has the number -1, or a status in which nothing is sent on.
+/// Returns the rejection reason of a row with order id -1 or a failed status.
 fn rejection_reason(row: &Value) -> Option<&str> {
     let status = row["order_status"].as_str().unwrap_or_default();
     let is_numbered = parse_id(&row["order_id"]).as_deref() != Some("-1");
@@ -157,7 +159,7 @@ mod tests {
         let plain =
             json!([{"order_id": "1", "order_status": "PreSubmitted", "encrypt_message": "1"}]);
         assert_eq!(accepted(&plain), ("1".into(), vec![]));
-        // As the documents show it, too.
+        // The documentation also shows a single row without an array.
         assert_eq!(accepted(&plain[0]), ("1".into(), vec![]));
         let prompt = json!([{"id": "q", "message": ["Are you sure?"], "messageIds": ["o354"]}]);
         assert!(matches!(
@@ -179,7 +181,7 @@ mod tests {
         }
     }
 
-    /// Rows as recorded on paper accounts in July 2026: exits first.
+    /// Rows recorded on paper accounts in July 2026, with the exits first.
     #[test]
     fn entry_is_identified_by_client_id_not_position() {
         let recorded = json!([
@@ -198,7 +200,7 @@ mod tests {
         assert!(parse_order_response(&alike, &order("one", 5)).is_err());
     }
 
-    /// The rows have the names that were sent (a paper account in 2026).
+    /// The rows carry the client ids that were sent (paper account, 2026).
     #[test]
     fn oco_stop_is_tracked_when_take_profit_is_rejected() {
         let rows = |profit: &str| {
@@ -249,7 +251,7 @@ mod tests {
                 {"order_id": "1760268467", "order_status": status, "local_order_id": "one"},
             ])
         };
-        // Recorded: the entry is refused for its exit.
+        // From a recording: the entry is rejected because of its exit.
         let outcome = parse_order_response(&row("Inactive"), &order("one", 5));
         assert_eq!(outcome, Ok(OrderResponse::Rejected("Invalid price".into())));
         let (entry, rejected) = accepted(&row("PreSubmitted"));

@@ -1,4 +1,4 @@
-//! PURE: order tickets, as the broker's API takes them.
+//! PURE: request bodies for IBKR's order endpoints.
 
 use serde_json::{Value, json};
 
@@ -8,11 +8,11 @@ use crate::{
     order_types::{OrderType, Side, TimeInForce, TrailOffset},
 };
 
-/// The broker takes names of up to 64 characters. An order in the place of another one has a few more, and so has the
-/// stop of a pair.
+/// Maximum order id length for plain and for OCO orders. IBKR allows client ids of 64 characters,
+/// and replacements and OCO stops add a suffix.
 const MAX_ID_LENGTHS: (usize, usize) = (60, 55);
 
-/// An order as it is sent, with its exits; an error, if the broker does not know such orders.
+/// Builds the body for a new order and its exits. Fails if IBKR does not support such an order.
 pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<Value, String> {
     let request = &order.request;
     let max_length = match request.oco_stop {
@@ -34,9 +34,9 @@ pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<
         all.push(exit);
     }
     if let Some(kind) = request.oco_stop {
-        // A group without an entry: each order has a name of its own, as in the broker's «How to Code an OCA Order in the
-        // Web API». What one has filled, the broker takes from the other («partial completion causes the group to
-        // rebalance»).
+        // An OCO group has no parent, and each order has its own client id, as in IBKR's «How to
+        // Code an OCA Order in the Web API». IBKR reduces one leg by the other's fills («partial
+        // completion causes the group to rebalance»).
         let mut stop = ticket(request.side, kind)?;
         stop["cOID"] = json!(order.oco_stop_client_id());
         all.push(stop);
@@ -46,12 +46,13 @@ pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<
     Ok(json!({ "orders": all }))
 }
 
-/// An order with other prices, as it is sent to take the place of itself.
+/// Builds the body that modifies an order's prices in place.
 ///
-/// The broker's page wants «the content of the original order with the desired changes», and its schema for this request
-/// had neither a name, nor a parent, nor a group. They are left out: with the group, «OCA group revision is not allowed»
-/// (nautechsystems/nautilus_trader#2978), and with a parent that is filled, none «with id» is found
-/// (erdewit/ib_insync#647), as people report of the same orders through the broker's other API.
+/// IBKR's documentation asks for «the content of the original order with the desired changes», but
+/// the request schema has no client id, parent or group, so these are omitted. Users of IBKR's
+/// other API report that including the group fails with «OCA group revision is not allowed»
+/// (nautechsystems/nautilus_trader#2978), and that a filled parent is not found
+/// (erdewit/ib_insync#647).
 pub(super) fn modify_body(
     order: &Order,
     kind: OrderType,
@@ -118,7 +119,7 @@ fn order_type_name(kind: OrderType) -> &'static str {
     }
 }
 
-/// The share that a symbol stands for among the broker's companies: those of other countries have the same symbols.
+/// Returns the contract id of the US stock with this symbol. Foreign listings may share the symbol.
 pub(super) fn find_us_contract(symbol: &str, companies: &Value) -> Result<u64, String> {
     let companies = companies.as_array().into_iter().flatten();
     let shares =
@@ -157,7 +158,7 @@ mod tests {
     #[test]
     fn symbol_must_match_exactly_one_us_stock() {
         let contract = |companies: Value| super::find_us_contract("AAPL", &companies);
-        // As a paper account was answered in 2026.
+        // Recorded on a paper account in 2026.
         let real = json!([
             {"name": "APPLE INC", "assetClass": "STK", "contracts": [
                 {"conid": 265_598, "exchange": "NASDAQ", "isUS": true},
@@ -175,7 +176,7 @@ mod tests {
         assert!(contract(foreign).is_err());
     }
 
-    /// Both fields, as the documents have them.
+    /// The documentation requires both fields.
     #[test]
     fn trailing_stop_has_type_and_amount() {
         for (trail, kind, distance) in [
@@ -204,7 +205,7 @@ mod tests {
         }
     }
 
-    /// As two orders rested together on a paper account in 2026.
+    /// Matches two orders that rested together on a paper account in 2026.
     #[test]
     fn oco_legs_are_sent_as_one_group() {
         let sent = order_body(&oco_order(), "U1", 7).unwrap();

@@ -1,4 +1,4 @@
-//! Requests to Schwab, and the login that they need.
+//! HTTP client for Schwab, which refreshes access tokens as needed.
 
 use std::{
     sync::Arc,
@@ -19,16 +19,15 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// Tells the accounts of a login.
 const ACCOUNT_NUMBERS_PATH: &str = "/trader/v1/accounts/accountNumbers";
-/// A token is renewed so long before its end.
+/// Time before expiry at which an access token is refreshed.
 const TOKEN_REFRESH_MARGIN: Duration = Duration::from_secs(60);
 
 pub(super) struct SchwabClient {
     pub(super) http: HttpClient,
     url: String,
     credentials: Credentials,
-    /// The user's.
+    /// The user's login, which holds the refresh token.
     pub(super) login: Arc<BrokerLogin>,
     access_token: Mutex<Option<(String, Instant)>>,
     pub(super) rate_limiter: RequestLimiter,
@@ -54,7 +53,8 @@ impl SchwabClient {
         }
     }
 
-    /// What requests are made with. One at a time renews it: a second renewal would end the first.
+    /// Returns a valid access token. Refreshes are serialized, because a second one would
+    /// invalidate the first.
     pub(super) async fn access_token(
         &self,
         rejected_token: Option<&str>,
@@ -79,7 +79,7 @@ impl SchwabClient {
         let until = Instant::now() + tokens.lifetime.saturating_sub(TOKEN_REFRESH_MARGIN);
         *access_token = Some((tokens.access_token.clone(), until));
         if let Some(new) = tokens.refresh_token.filter(|new| *new != refresh_token) {
-            // It is the same login: its week goes on.
+            // A rotated refresh token does not extend the login's seven days.
             self.login.rotate_token(&refresh_token, &new);
         }
         Ok(tokens.access_token)
@@ -104,7 +104,7 @@ impl SchwabClient {
             let response = response.await?;
             self.clock.observe(&response.headers, sent_at);
             match response.status {
-                // Nothing was done: the token has ended early.
+                // The token expired early and the request had no effect, so retry once.
                 StatusCode::UNAUTHORIZED if rejected_token.is_none() => {
                     rejected_token = Some(token)
                 }
@@ -126,7 +126,7 @@ impl SchwabClient {
             .map_err(|error| BrokerError::Indeterminate(error.to_string()))
     }
 
-    /// The numbers of the accounts that the login reaches, with what stands for each in paths.
+    /// Fetches the login's account numbers, each with the hash used in request paths.
     pub(super) async fn account_numbers(&self) -> Result<Vec<(String, String)>, BrokerError> {
         Ok(parse_account_numbers(
             &self.get_json(ACCOUNT_NUMBERS_PATH).await?,
@@ -134,7 +134,7 @@ impl SchwabClient {
     }
 }
 
-/// What has failed before an order could leave.
+/// Maps an error that occurred before the order was sent to `Unsent`.
 pub(super) fn into_unsent(error: BrokerError) -> BrokerError {
     match error {
         BrokerError::Indeterminate(reason) | BrokerError::Rejected(reason) => {
@@ -144,14 +144,14 @@ pub(super) fn into_unsent(error: BrokerError) -> BrokerError {
     }
 }
 
-/// What a login brings, or its renewal.
+/// Tokens returned by a login or refresh.
 pub(crate) struct Tokens {
     pub(crate) access_token: String,
     pub(crate) refresh_token: Option<String>,
     lifetime: Duration,
 }
 
-/// Trades a code or an older token for new ones.
+/// Exchanges an authorization code or refresh token for new tokens.
 pub(crate) async fn request_tokens(
     client: &HttpClient,
     url: &str,
@@ -175,7 +175,7 @@ pub(crate) async fn request_tokens(
                 payload["expires_in"].as_u64().unwrap_or(1_800).min(86_400),
             ),
         }),
-        // Nobody's login is wrong: the program's own key is.
+        // The application's key is wrong, not the user's login.
         (401, _) => Err(TokenError::Other(BrokerError::Unauthorized(reason()))),
         (400, _) if text("error").as_deref() == Some("invalid_client") => {
             Err(TokenError::Other(BrokerError::Unauthorized(reason())))
@@ -185,7 +185,7 @@ pub(crate) async fn request_tokens(
     }
 }
 
-/// The numbers of the accounts that a login reaches.
+/// Fetches the account numbers that an access token gives access to.
 pub(crate) async fn fetch_account_numbers(
     client: &HttpClient,
     url: &str,

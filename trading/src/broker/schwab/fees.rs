@@ -1,4 +1,4 @@
-//! Fees of Schwab: they stand with the shares in the transactions of an account.
+//! Schwab's fees, which are items of the account's trade transactions.
 
 use rust_decimal::Decimal;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Schwab {
-    /// What was charged for trades since then, as far as the broker still tells it.
+    /// Fetches the trade fees since the given time, as far back as Schwab reports them.
     pub(super) async fn fetch_charges(&self, since: u64) -> Result<Vec<Charge>, BrokerError> {
         let (mut all, mut next) = (vec![], Some(self.client.clock.to_broker_time(since)));
         while let Some(from_ms) = next {
@@ -50,7 +50,7 @@ fn parse_charge(transaction: &Value) -> Option<Charge> {
     })
 }
 
-/// What a fee has cost: `cost` is what it has changed the account by.
+/// Returns the amount of a fee item. Its `cost` field is the signed change to the account.
 fn fee_amount(item: &Value) -> Decimal {
     let fee_amount = decimal_or_zero(&item["cost"]);
     match fee_amount.is_zero() {
@@ -65,7 +65,7 @@ mod tests {
 
     use super::*;
 
-    /// As recorded in May 2024, but for the numbers of the account and what nobody uses.
+    /// Recorded in May 2024, with account numbers and unused fields removed.
     #[test]
     fn transaction_fees_are_summed() {
         let fee = |kind: &str, amount: f64| {

@@ -1,4 +1,4 @@
-//! Schwab's transactions of type `TRADE`, and the fills among them.
+//! Fills from Schwab's transactions of type `TRADE`.
 
 use serde_json::Value;
 
@@ -9,17 +9,19 @@ use crate::{
     order_types::Side,
 };
 
-/// The span that a request covers at first. The broker allows a year.
+/// Initial time span of a request. Schwab allows up to a year.
 const MAX_SPAN_MS: u64 = 30 * 24 * 3_600_000;
 const MIN_SPAN_MS: u64 = 1_000;
-/// A response has at most so many rows, and there is no way to request the rest.
+/// Maximum rows in a response. There is no way to request the rest.
 const MAX_ROWS: usize = 3_000;
-/// According to schwab-py's documentation, a request that starts earlier may be rejected.
+/// Age of the oldest transactions available. According to schwab-py's documentation, earlier
+/// requests may be rejected.
 const HISTORY_MS: u64 = 59 * 24 * 3_600_000;
 
 impl Schwab {
-    /// Requests the trades of the longest span from `from_ms` on that fits in a response. Returns
-    /// them with the end of that span, unless it is now. Both times are the broker's.
+    /// Fetches the trades of the longest span starting at `from_ms` that fits in one response. Also
+    /// returns the end of the span, unless it reaches the present. Both times are by the broker's
+    /// clock.
     pub(super) async fn trade_rows(
         &self,
         from_ms: u64,
@@ -70,7 +72,7 @@ impl Schwab {
     }
 }
 
-/// A row without an order is no fill, but a transfer.
+/// Parses a fill. Rows without an order id are transfers and yield `None`.
 fn parse_fill(row: &Value) -> Option<Fill> {
     let mut items = row["transferItems"].as_array()?.iter();
     let is_traded = |item: &&Value| {
@@ -105,7 +107,8 @@ mod tests {
     use crate::instrument::AssetClass;
 
     /// The fields are those of `Transaction` in Schwab's OpenAPI document. That fees come first and
-    /// that a sale has a negative amount is from recordings (schwab_rb, `transactions_response_body.json`).
+    /// that a sale has a negative amount is from recordings (schwab_rb,
+    /// `transactions_response_body.json`).
     #[test]
     fn fill_is_parsed_from_non_fee_item() {
         let mut row = json!({

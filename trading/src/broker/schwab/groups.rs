@@ -1,9 +1,10 @@
-//! PURE: groups of orders that belong together, and the orders that replace them.
+//! PURE: Schwab's order groups (brackets and OCO pairs), and finding the orders that replace them.
 //!
-//! The broker replaces an order by a new one with a number of its own, and names neither in the other (its schema has
-//! `replacingOrderCollection`, and nobody has seen it filled). Of an order within a group no document says whether the
-//! new one belongs to that, too: if not, the profit and the stop could both sell. So a group is replaced as a whole, by
-//! one request: the old orders stand until the broker has taken all that come in their place.
+//! Schwab replaces an order with a new one under a new id and does not link the two (its schema has
+//! `replacingOrderCollection`, but that has never been seen populated). It is undocumented whether
+//! a replaced leg stays in its group; if not, the take-profit and the stop could both sell. A group
+//! is therefore replaced as a whole in one request, and the old orders stand until Schwab has
+//! accepted all the new ones.
 
 use std::collections::HashSet;
 
@@ -23,9 +24,9 @@ use crate::{
     order_types::OrderType,
 };
 
-/// The new orders are entered when the old ones end, give or take so much, in ms.
+/// Maximum difference between an order's close time and its replacement's entry time.
 const MAX_REPLACEMENT_GAP_MS: u64 = 5_000;
-/// What is said of an order again.
+/// Fields copied unchanged into a replacement order.
 const COPIED_FIELDS: [&str; 8] = [
     "orderStrategyType",
     "orderType",
@@ -37,30 +38,30 @@ const COPIED_FIELDS: [&str; 8] = [
     "stopType",
 ];
 
-/// What is wanted of an order in a group.
+/// Change to one order in a group.
 pub(super) struct GroupChange<'a> {
-    /// Which one it is.
+    /// Broker id of the order whose prices change.
     pub(super) order_id: &'a str,
     pub(super) kind: OrderType,
-    /// Of each order of the group: they are about the same shares.
+    /// New quantity of every order in the group, since all trade the same shares.
     pub(super) quantity: Decimal,
 }
 
-/// An order, all below it, and what holds these together.
+/// Returns an order and all its descendants, including OCO container nodes.
 fn tree_nodes(order: &Value) -> Vec<&Value> {
     let children = order["childOrderStrategies"].as_array();
     let children = children.into_iter().flatten().flat_map(tree_nodes);
     [order].into_iter().chain(children).collect()
 }
 
-/// An order by its number. What holds a pair together has the number of one of both, so who asks for that one may get
-/// either (recorded at the API that Schwab took over, and kept among the tests of schwab-py).
+/// Finds an order by broker id. An OCO container shares its id with one of its legs, so fetching
+/// that id may return either (recorded on the API that Schwab took over; see schwab-py's tests).
 pub(super) fn find_by_id<'a>(found: &'a Value, number: &str) -> Option<&'a Value> {
     let mut all = flatten_orders(found).into_iter();
     all.find(|order| order_id(order).as_deref() == Some(number))
 }
 
-/// The pair that an order is in.
+/// Finds the OCO container that holds an order.
 pub(super) fn find_oco_parent<'a>(found: &'a [Value], number: &str) -> Option<&'a Value> {
     let mut pairs = found
         .iter()
@@ -69,7 +70,7 @@ pub(super) fn find_oco_parent<'a>(found: &'a [Value], number: &str) -> Option<&'
     pairs.find(|pair| find_by_id(pair, number).is_some())
 }
 
-/// All that has to be replaced together with an order. An entry that is filled stays.
+/// Returns the subtree that must be replaced together with an order. A filled entry is excluded.
 pub(super) fn replaceable_group<'a>(order: &'a Value, number: &str) -> Option<&'a Value> {
     find_by_id(order, number)?;
     let is_over = parse_report(order).is_ok_and(|report| !report.is_open()) && !is_oco(order);
@@ -83,7 +84,8 @@ pub(super) fn replaceable_group<'a>(order: &'a Value, number: &str) -> Option<&'
     }
 }
 
-/// The same group with other prices of one of its orders; why not, if that could trade anything twice.
+/// Builds the body that replaces a group, with one order repriced. Fails if that could trade
+/// anything twice.
 pub(super) fn replacement_body(group: &Value, change: &GroupChange<'_>) -> Result<Value, String> {
     if change.quantity <= Decimal::ZERO {
         return Err("as much is filled already".into());
@@ -139,19 +141,19 @@ fn copy_with_change(order: &Value, change: &GroupChange<'_>) -> Value {
     new
 }
 
-/// An order that the broker calls replaced.
+/// Search for the order that replaced one with status `REPLACED`.
 pub(super) struct ReplacementSearch<'a> {
     pub(super) order: &'a Order,
-    /// As the broker has it.
+    /// The replaced order, as Schwab returns it.
     pub(super) old: &'a Value,
-    /// Those that are known to be others.
+    /// Broker ids known to belong to other orders.
     pub(super) claimed: &'a HashSet<String>,
-    /// What the broker has named as the new one, if this program has asked for it.
+    /// Id that Schwab returned for the replacement, if the trader requested it.
     pub(super) announced_id: Option<String>,
 }
 
 impl ReplacementSearch<'_> {
-    /// The order that stands in its place, as far as these show it.
+    /// Finds the replacement among the given orders.
     pub(super) fn find<'a>(&self, found: &'a [Value]) -> Option<&'a Value> {
         let all = found.iter().flat_map(|root| {
             let is_named = tree_nodes(root)
@@ -177,7 +179,8 @@ impl ReplacementSearch<'_> {
         is_target.then_some(node)
     }
 
-    /// Whether it may be that: it is open or was, and of the same kind.
+    /// Returns whether an order could be the replacement: same kind and symbol, unclaimed, and not
+    /// entered earlier.
     fn is_candidate(&self, node: &Value) -> bool {
         let request = &self.order.request;
         let (new, old) = (primary_order(node), primary_order(self.old));
@@ -199,7 +202,7 @@ impl ReplacementSearch<'_> {
                 .is_none_or(|(new, old)| new >= old)
     }
 
-    /// Whether it has the prices that it is to have.
+    /// Returns whether an order has the expected prices.
     fn has_requested_prices(&self, node: &Value) -> bool {
         let pending = self.order.pending_replace.as_ref();
         let kind = pending.map_or(self.order.request.kind, |pending| pending.kind);
@@ -207,7 +210,7 @@ impl ReplacementSearch<'_> {
         has_price(new, "price", kind.limit()) && has_price(new, "stopPrice", kind.stop())
     }
 
-    /// How long after the end of the old one it was entered, or before, in ms.
+    /// Returns the time between the old order's close and this order's entry.
     fn time_gap_ms(&self, node: &Value) -> u64 {
         let both = parse_time(&self.old["closeTime"]).zip(entered_at(primary_order(node)));
         both.map_or(0, |(ended, entered)| ended.abs_diff(entered))
@@ -226,7 +229,7 @@ mod tests {
         order_types::{Side, stop_at},
     };
 
-    /// One of a pair that closes ten shares.
+    /// Builds one leg of an OCO pair that sells ten shares.
     fn oco_leg(number: u64, kind: &str, name: &str, price: f64, status: &str, time: &str) -> Value {
         json!({
             "orderStrategyType": "SINGLE", "orderId": number, "status": status, "orderType": kind, name: price,
@@ -237,7 +240,7 @@ mod tests {
         })
     }
 
-    /// A pair whose stop has the next number, and so has the pair.
+    /// Builds an OCO pair. The stop and the container both have id `number + 1`.
     fn oco_pair(number: u64, profit: f64, stop: f64, status: &str, time: &str) -> Value {
         let parts = [
             oco_leg(number, "LIMIT", "price", profit, status, time),
@@ -247,7 +250,7 @@ mod tests {
                "childOrderStrategies": parts})
     }
 
-    /// The stop of such a pair.
+    /// Builds our order for the pair's stop.
     fn order(kind: OrderType) -> Order {
         Order::new(
             "one.loss",
@@ -284,7 +287,8 @@ mod tests {
         assert_eq!(new, expected);
     }
 
-    /// An entry that waits is replaced, too: without it, its exits would sell what is not held.
+    /// An unfilled entry is replaced too; without it, the exits would sell shares that are not
+    /// held.
     #[test]
     fn group_includes_entry_until_filled() {
         let exits = oco_pair(7, 130.0, 90.0, "AWAITING_PARENT_ORDER", "15:12:14");
@@ -341,10 +345,10 @@ mod tests {
         let mut found = vec![gone, before, new];
         assert_eq!(find(&moved, &found, &["8"], None), Some("10".into()));
         assert_eq!(find(&moved, &found, &["8", "10"], None), None);
-        // Two that are alike were moved at once: the broker has named each.
+        // Two identical pairs were replaced at once, so the announced id decides.
         found.push(oco_pair(11, 130.0, 95.0, "WORKING", "15:40:00"));
         assert_eq!(find(&moved, &found, &["8"], Some("12")), Some("12".into()));
-        // In the broker's own app it got another price.
+        // The user changed the price in the broker's app.
         let theirs = [oco_pair(9, 130.0, 80.0, "WORKING", "15:40:01")];
         assert_eq!(
             find(&order(stop_at(90)), &theirs, &["8"], None),

@@ -1,4 +1,4 @@
-//! Prices and hours, from Schwab's market data.
+//! Prices and market hours from Schwab.
 
 use rust_decimal::Decimal;
 use serde_json::Value;
@@ -11,11 +11,11 @@ use crate::{
     timestamp,
 };
 
-/// The market is not closed for longer.
+/// Number of days to search for the next session. The market is never closed for longer.
 const MAX_CLOSED_DAYS: i64 = 8;
 
 impl Schwab {
-    /// What a share was last traded for.
+    /// Fetches a stock's last trade price.
     pub(super) async fn fetch_last_price(
         &self,
         symbol: &str,
@@ -32,7 +32,7 @@ impl Schwab {
         Ok(parse_quote_price(&found[&*symbol]))
     }
 
-    /// The broker tells the hours of one day at a time.
+    /// Fetches the market hours. Schwab returns one day per request.
     pub(super) async fn fetch_market_hours(&self) -> Result<Option<MarketHours>, BrokerError> {
         let now = OffsetDateTime::now_utc();
         for day in 0..MAX_CLOSED_DAYS {
@@ -48,7 +48,7 @@ impl Schwab {
     }
 }
 
-/// The sessions of a day; the products of a market have the same.
+/// Parses one day's regular sessions, which are the same for all equity products.
 fn parse_sessions(found: &Value) -> Vec<TradingSession> {
     let products = found["equity"].as_object().into_iter().flatten();
     let open = products.filter(|(_, product)| product["isOpen"] == true);
@@ -85,7 +85,7 @@ mod tests {
         let session = (at("2026-12-24T14:30:00Z"), at("2026-12-24T18:00:00Z"));
         assert_eq!(parse_sessions(&day(true)), [session]);
         assert_eq!(parse_sessions(&day(false)), []);
-        // A holiday names no product.
+        // The response for a holiday has no product entry.
         let holiday = json!({"equity": {"equity": {"isOpen": false}}});
         assert_eq!(parse_sessions(&holiday), []);
     }

@@ -1,4 +1,4 @@
-//! PURE: reading Schwab's answers.
+//! PURE: parsing of Schwab's responses.
 
 use std::time::Duration;
 
@@ -17,21 +17,21 @@ use crate::{
     timestamp,
 };
 
-/// How long the broker is left alone if it does not say it.
+/// Pause after a 429 response without `Retry-After`.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(60);
-/// The longest `Retry-After` that is honored.
+/// Longest `Retry-After` that is honored.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3_600);
 
-/// Our name for a share of the broker's.
+/// Converts Schwab's symbol (`BRK/B`) to ours (`BRK.B`).
 pub(super) fn from_schwab_symbol(symbol: &str) -> String {
     match symbol.split_once('/') {
-        // What begins so is a future.
+        // A leading slash marks a future.
         Some((name, class)) if !name.is_empty() => format!("{name}.{class}"),
         _ => symbol.to_owned(),
     }
 }
 
-/// Why an answer is none that was wanted.
+/// Maps an unsuccessful response to an error.
 pub(super) fn parse_error(response: &ClientResponse) -> BrokerError {
     let body = response.json();
     let error = &body["errors"][0];
@@ -49,7 +49,7 @@ pub(super) fn parse_error(response: &ClientResponse) -> BrokerError {
             )
         }
         StatusCode::UNAUTHORIZED => BrokerError::Unauthorized(text),
-        // Without its own words, something in between may have answered.
+        // Without Schwab's own message, the response may be from a proxy.
         StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY
             if message.is_some() =>
         {
@@ -59,19 +59,19 @@ pub(super) fn parse_error(response: &ClientResponse) -> BrokerError {
     }
 }
 
-/// The number of an order.
+/// Returns an order's broker id.
 pub(super) fn order_id(order: &Value) -> Option<String> {
     let order_id = &order["orderId"];
     let number = || Some(order_id.as_u64()?.to_string());
     order_id.as_str().map(str::to_owned).or_else(number)
 }
 
-/// Whether it only holds two orders together, of which one ends the other. It has no status of its own.
+/// Returns whether a node is an OCO container, which has no status of its own.
 pub(super) fn is_oco(order: &Value) -> bool {
     order["orderStrategyType"] == "OCO"
 }
 
-/// The orders that a pair holds together, the one that takes the profit first.
+/// Returns the legs of an OCO container, take-profit first.
 pub(super) fn oco_legs(pair: &Value) -> Vec<&Value> {
     let oco_legs = pair["childOrderStrategies"].as_array();
     let mut oco_legs: Vec<&Value> = oco_legs.into_iter().flatten().collect();
@@ -79,13 +79,13 @@ pub(super) fn oco_legs(pair: &Value) -> Vec<&Value> {
     oco_legs
 }
 
-/// The order that stands for others: of a pair, the one that takes the profit.
+/// Returns the take-profit leg of an OCO container, or else the order itself.
 pub(super) fn primary_order(order: &Value) -> &Value {
     let first = is_oco(order).then(|| oco_legs(order).into_iter().next());
     first.flatten().unwrap_or(order)
 }
 
-/// Requires only what is used: brokers drop fields.
+/// Parses an order report. Requires only the fields that are used, because brokers drop fields.
 pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     if is_oco(order) {
         let mut parts = oco_legs(order).into_iter();
@@ -127,7 +127,7 @@ pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     })
 }
 
-/// What an order is for; none, if it does not say how many shares.
+/// Parses an order's quantity and prices. Returns `None` if it has no quantity.
 fn parse_terms(order: &Value) -> Option<CurrentTerms> {
     let quantity = decimal_or_zero(&order["quantity"]);
     (!quantity.is_zero()).then(|| CurrentTerms {
@@ -137,7 +137,7 @@ fn parse_terms(order: &Value) -> Option<CurrentTerms> {
     })
 }
 
-/// The executions of an order. A cancellation is listed as one too.
+/// Returns an order's executions, skipping cancellations, which Schwab lists as executions too.
 fn executions(order: &Value) -> impl Iterator<Item = &Value> {
     let activities = order["orderActivityCollection"].as_array();
     let fills = activities.into_iter().flatten();
@@ -146,23 +146,23 @@ fn executions(order: &Value) -> impl Iterator<Item = &Value> {
     legs.flatten()
 }
 
-/// The cost of the filled part.
+/// Returns the total cost of an order's fills.
 fn filled_cost(order: &Value) -> Decimal {
     let costs = executions(order)
         .map(|leg| decimal_or_zero(&leg["quantity"]) * decimal_or_zero(&leg["price"]));
     costs.fold(Decimal::ZERO, Decimal::saturating_add)
 }
 
-/// An order, and those below it.
+/// Returns an order and all its descendants, without OCO containers.
 pub(super) fn flatten_orders(order: &Value) -> Vec<&Value> {
     let children = order["childOrderStrategies"].as_array();
     let children = children.into_iter().flatten().flat_map(flatten_orders);
-    // What only holds others together has no status.
+    // Containers have no status.
     let this = order["status"].is_string().then_some(order);
     this.into_iter().chain(children).collect()
 }
 
-/// An order and those below it, as a group.
+/// Parses an order and its descendants as listed orders of one group.
 pub(super) fn parse_listed_group(root: &Value) -> Result<Vec<ListedOrder>, BrokerError> {
     let orders = flatten_orders(root);
     let group = orders.first().and_then(|first| order_id(first));
@@ -194,7 +194,7 @@ fn parse_listed_order(order: &Value) -> Result<ListedOrder, BrokerError> {
     })
 }
 
-/// A time in ms since 1970, as the broker writes it: `2024-09-16T15:12:14+0000`.
+/// Parses a Schwab timestamp such as `2024-09-16T15:12:14+0000` into Unix ms.
 pub(super) fn parse_time(time: &Value) -> Option<u64> {
     let text = time.as_str()?;
     let text = match text.split_at_checked(text.len().checked_sub(5)?) {
@@ -222,18 +222,18 @@ pub(super) fn parse_account(response: &ClientResponse) -> Result<AccountSnapshot
         .flatten()
         .map(parse_position)
         .collect();
-    // The profits of the positions would lack those that were closed today.
+    // Summing the positions' profits would miss those closed today.
     let values = parse_decimal(&balances["liquidationValue"]).zip(parse_decimal(
         &account["initialBalances"]["liquidationValue"],
     ));
     let day_change = values.map(|(now, at_start)| now - at_start);
     Ok(AccountSnapshot {
         account_number: number.to_owned(),
-        // It has no accounts on paper.
+        // Schwab has no paper accounts.
         is_live: !response.headers.contains_key(SIMULATED_HEADER),
         is_simulated: response.headers.contains_key(SIMULATED_HEADER),
         cash: decimal_or_zero(&balances["cashBalance"]),
-        // Accounts without credit have the other one.
+        // Cash accounts report `cashAvailableForTrading` instead.
         buying_power: parse_decimal(&balances["buyingPower"])
             .or_else(|| parse_decimal(&balances["cashAvailableForTrading"])),
         total_value,
@@ -244,7 +244,7 @@ pub(super) fn parse_account(response: &ClientResponse) -> Result<AccountSnapshot
     })
 }
 
-/// Why an account may not trade as it likes.
+/// Returns the account's trading restriction, if any.
 pub(super) fn parse_restriction(found: &Value) -> Option<String> {
     let is_closing = found["securitiesAccount"]["isClosingOnlyRestricted"] == true;
     is_closing.then(|| "only orders that close a position are taken".into())

@@ -1,4 +1,4 @@
-//! Orders that are replaced at the broker, by this program or in the broker's own app.
+//! Order replacement at Schwab, whether requested by the trader or made in Schwab's app.
 
 use std::collections::HashSet;
 
@@ -20,14 +20,14 @@ use crate::{
     order_types::OrderType,
 };
 
-/// The number of an order that an answer names.
+/// Extracts the order id from a response's `Location` header.
 pub(super) fn order_id_from_location(response: &ClientResponse) -> Option<String> {
     let location = response.headers.get(header::LOCATION)?.to_str().ok()?;
     location.rsplit('/').next().map(str::to_owned)
 }
 
 impl Schwab {
-    /// What the broker has of an order that it has shown before under this number, or of the one in its place.
+    /// Fetches the report of a known broker order or, if it was replaced, of its replacement.
     pub(super) async fn follow_replacements(
         &self,
         order: &Order,
@@ -55,7 +55,7 @@ impl Schwab {
         }
     }
 
-    /// The stop that goes with an order which takes the profit of held shares.
+    /// Fetches the report of an OCO order's stop leg.
     async fn oco_stop_report(
         &self,
         order: &Order,
@@ -84,7 +84,7 @@ impl Schwab {
         Ok(vec![parse_report(found)?])
     }
 
-    /// The order in the place of one that the broker calls replaced, or that one, if there is none.
+    /// Returns the report of a replaced order's successor, or of the order itself if there is none.
     async fn find_replacement(
         &self,
         order: &Order,
@@ -104,7 +104,7 @@ impl Schwab {
             let is_late = |at: u64| self.client.clock.now() > at + MAX_IN_FLIGHT_MS;
             return match parse_time(&old["closeTime"]).is_none_or(is_late) {
                 true => Ok(report),
-                // Lists may lag behind.
+                // The order list may lag behind.
                 false => Err(BrokerError::Indeterminate(format!(
                     "the broker has replaced {}, and does not show by what",
                     report.id
@@ -122,7 +122,7 @@ impl Schwab {
         Ok(new)
     }
 
-    /// Has the broker put the same orders with other prices in the place of one, and of those that belong to it.
+    /// Replaces an order, together with its group, by one with new prices.
     pub(super) async fn replace_group(
         &self,
         order: &Order,
@@ -151,7 +151,7 @@ impl Schwab {
         self.seen_orders
             .record_replacement(flatten_orders(group).into_iter().filter_map(order_id), &new);
         self.ready().await;
-        // It takes all that it can read, and rejects it then.
+        // Schwab accepts any well-formed request and rejects the order afterwards.
         let found = self.get_order(&new).await?;
         let rejected = found
             .iter()

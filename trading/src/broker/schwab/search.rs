@@ -1,7 +1,8 @@
-//! PURE: search for an order that was sent among all that the broker has.
+//! PURE: finds a sent order among Schwab's orders by its terms.
 //!
-//! Times alone do not tell: the broker's clock and ours differ, also after the `Date` of its answers was taken into
-//! account. So an order that was not there before counts even if its time is odd, unless another one fits better.
+//! Entry times alone are not enough, because clock skew remains even after correcting by the `Date`
+//! header. An order that did not exist before the send therefore matches even outside the expected
+//! time window, unless another is inside it.
 
 use std::collections::HashSet;
 
@@ -18,23 +19,23 @@ use crate::{
     order_types::{OrderType, TrailOffset},
 };
 
-/// An order may be entered so long before we have noted that it was sent, in ms.
+/// Time by which an order's entry may appear to precede its send.
 const ENTRY_TIME_TOLERANCE_MS: u64 = 5_000;
-/// No clock is further off, in ms.
+/// Largest clock skew that a search allows for.
 pub(super) const MAX_CLOCK_SKEW_MS: u64 = 600_000;
 
-/// What is looked for.
+/// Parameters of the search for one sent order.
 pub(super) struct OrderSearch<'a> {
     pub(super) order: &'a Order,
-    /// Those that are known to be others.
+    /// Broker ids known to belong to other orders.
     pub(super) claimed: &'a HashSet<String>,
-    /// When it was sent, and now, by the broker's clock.
+    /// Time of the send. This and `now` are by the broker's clock.
     pub(super) sent_at: u64,
     pub(super) now: u64,
 }
 
 impl OrderSearch<'_> {
-    /// The one that it is, as far as these show it.
+    /// Finds the sent order among `found`. Fails with `Ambiguous` if a person must decide.
     pub(super) fn find_in<'a>(
         &self,
         found: &'a [Value],
@@ -50,14 +51,14 @@ impl OrderSearch<'_> {
         });
         let (in_window, mut out_of_window): (Vec<_>, Vec<_>) =
             like.partition(|(found, _)| self.is_in_send_window(found));
-        // If another run of this program has sent it, nobody knows what was there before.
+        // If the order was sent before a restart, it is unknown which orders existed then.
         let is_certain = before.is_known();
         out_of_window.retain(|(_, number)| !is_certain || before.is_new(number));
         match (&in_window[..], &out_of_window[..]) {
             ([(one, _)], _) => Ok(Some(one)),
             ([], []) => Ok(None),
             ([], [(one, _)]) if is_certain => Ok(Some(one)),
-            // One that fits may come yet.
+            // An order inside the window may still appear.
             ([], _) if !is_certain && self.now < self.sent_at + MAX_IN_FLIGHT_MS => Ok(None),
             ([], several) | (several, _) => {
                 let numbers = several.iter().map(|(_, number)| number.clone());
@@ -66,17 +67,17 @@ impl OrderSearch<'_> {
         }
     }
 
-    /// Whether an order was entered when this one was under way.
+    /// Returns whether an order was entered while the request was in flight.
     fn is_in_send_window(&self, found: &Value) -> bool {
         let entered = parse_time(&primary_order(found)["enteredTime"]);
-        // Later ones are others: this one had been given up before they were sent.
+        // Later orders cannot be this one, which had been given up by then.
         let window = self.sent_at.saturating_sub(ENTRY_TIME_TOLERANCE_MS)
             ..=self.sent_at + MAX_IN_FLIGHT_MS + ENTRY_TIME_TOLERANCE_MS;
         entered.is_none_or(|at| window.contains(&at))
     }
 }
 
-/// Whether an order at the broker asks for the same as one that was sent.
+/// Returns whether a broker order has the same terms as the sent order.
 pub(super) fn matches_order(found: &Value, order: &Order) -> bool {
     let has_type_and_prices = |found: &Value, kind: OrderType| {
         found["orderType"] == kind.name().to_uppercase()
@@ -100,12 +101,13 @@ pub(super) fn matches_order(found: &Value, order: &Order) -> bool {
         })
 }
 
-/// Whether an order has a price. What is not said of one, as the price of one at the market, may be anything.
+/// Returns whether an order has `price` in field `name`. `None`, as for a market order, matches
+/// anything.
 pub(super) fn has_price(found: &Value, name: &str, price: Option<Decimal>) -> bool {
     price.is_none_or(|price| decimal_or_zero(&found[name]) == price)
 }
 
-/// Whether it trades the same shares.
+/// Returns whether an order has the same symbol, side, quantity and OCO structure.
 pub(super) fn is_same_trade(found: &Value, order: &Order) -> bool {
     let is_same_group = is_oco(found) == order.request.oco_stop.is_some();
     let found = primary_order(found);
@@ -113,7 +115,7 @@ pub(super) fn is_same_trade(found: &Value, order: &Order) -> bool {
     let side = leg["instruction"].as_str().unwrap_or_default();
     is_same_group
         && leg["instrument"]["symbol"].as_str().map(from_schwab_symbol).as_ref() == Some(&request.symbol)
-        // It may say more than was said to it: SELL_SHORT.
+        // Schwab may extend the instruction, as in `SELL_SHORT`.
         && side.starts_with(&request.side.name().to_uppercase())
         && decimal_or_zero(&found["quantity"]) == order.quantity()
 }
@@ -126,7 +128,7 @@ mod tests {
         order_types::{Side, limit_at},
     };
 
-    /// Sent at 2024-09-16T15:12:14Z.
+    /// 2024-09-16T15:12:14Z.
     const SENT_AT: u64 = 1_726_499_534_000;
 
     fn order() -> Order {
@@ -148,7 +150,7 @@ mod tests {
         })
     }
 
-    /// The number of what is found at a time after the order was sent, in s.
+    /// Returns the id of the order found `after` seconds after the send.
     fn find_id(
         seen_orders: &SeenOrders,
         all: &[Value],
@@ -179,7 +181,7 @@ mod tests {
             let all = [old.clone(), at_broker(2, time), at_broker(9, time)];
             assert_eq!(find_id(&seen_orders, &all, 1), Ok(Some(2)), "{time}");
         }
-        // One that fits is preferred.
+        // An order inside the time window is preferred.
         let both = [at_broker(2, "15:11:44"), at_broker(3, "15:12:14")];
         assert_eq!(find_id(&seen_orders, &both, 1), Ok(Some(3)));
         let several = BrokerError::Ambiguous(vec!["2".into(), "3".into()]);

@@ -1,6 +1,5 @@
-//! Orders that the broker was seen to have before another one left. It knows no names for orders,
-//! and what was there before cannot be the new one, whatever an answer says and whatever the clocks
-//! show.
+//! Tracks when each Schwab order was first seen. Schwab has no client ids, but an order seen before
+//! a send cannot be the one sent, whatever responses and clocks suggest.
 
 use std::{
     collections::HashMap,
@@ -10,37 +9,37 @@ use std::{
 
 use crate::locks::lock;
 
-/// After this, nobody asks any more.
+/// Time for which sightings are remembered.
 const RETENTION: Duration = Duration::from_secs(2 * 24 * 3_600);
 
-/// All that was seen since this program began.
+/// Orders seen since the trader started.
 #[derive(Debug, Default)]
 pub(super) struct SeenOrders(Mutex<Sightings>);
 
 #[derive(Debug, Default)]
 struct Sightings {
-    /// When the broker first had an order, as far as its answers showed it.
+    /// Time at which each order first appeared in a response, by broker id.
     first_listed_at: HashMap<String, Instant>,
-    /// When its stream first told of one.
+    /// Time at which each order first appeared in the stream, by broker id.
     first_streamed_at: HashMap<String, Instant>,
-    /// When each order left, by our name.
+    /// Time at which each of our orders was sent, by client id.
     sent_at: HashMap<String, Instant>,
-    /// What this run has put in the place of which, and when.
+    /// Time and new broker id of each replacement requested by this process, by old broker id.
     replacements: HashMap<String, (Instant, String)>,
-    /// Whether there was a whole list.
+    /// Whether a full order list has been fetched.
     has_full_listing: bool,
 }
 
-/// What was before an order left.
+/// View of the orders that existed before one order was sent.
 #[derive(Debug)]
 pub(super) struct SendBaseline<'a> {
     sightings: MutexGuard<'a, Sightings>,
-    /// None, if another run of this program has sent it.
+    /// `None` if the order was sent before a restart.
     sent_at: Option<Instant>,
 }
 
 impl SeenOrders {
-    /// The broker has these.
+    /// Records that the broker has these orders.
     pub(super) fn record_listed(&self, ids: impl IntoIterator<Item = String>) {
         let (mut sightings, now) = (self.sightings(), Instant::now());
         for id in ids {
@@ -48,13 +47,13 @@ impl SeenOrders {
         }
     }
 
-    /// The broker has these of the last day, and no others.
+    /// Records a full list of the last day's orders.
     pub(super) fn record_full_listing(&self, ids: impl IntoIterator<Item = String>) {
         self.record_listed(ids);
         self.sightings().has_full_listing = true;
     }
 
-    /// Something has happened to this one.
+    /// Records a stream update for an order.
     pub(super) fn record_streamed(&self, id: &str) {
         let now = Instant::now();
         self.sightings()
@@ -63,23 +62,23 @@ impl SeenOrders {
             .or_insert(now);
     }
 
-    /// Whether it is known what the broker has.
+    /// Returns whether a full order list has been recorded.
     pub(super) fn has_full_listing(&self) -> bool {
         self.sightings().has_full_listing
     }
 
-    /// An order leaves now.
+    /// Records that an order is about to be sent, and prunes old entries.
     pub(super) fn record_send(&self, name: &str) {
         let (mut sightings, now) = (self.sightings(), Instant::now());
         let is_new = |at: &Instant| now.duration_since(*at) < RETENTION;
         sightings.sent_at.retain(|_, at| is_new(at));
         sightings.first_streamed_at.retain(|_, at| is_new(at));
-        // What is listed again after that is told by its time.
+        // An old order that is listed again is excluded by its entry time.
         sightings.first_listed_at.retain(|_, at| is_new(at));
         sightings.sent_at.insert(name.to_owned(), now);
     }
 
-    /// These are replaced by what the broker has named.
+    /// Records that the orders in `ids` were replaced by order `new`.
     pub(super) fn record_replacement(&self, ids: impl Iterator<Item = String>, new: &str) {
         let (mut sightings, now) = (self.sightings(), Instant::now());
         sightings
@@ -90,7 +89,7 @@ impl SeenOrders {
             .extend(ids.map(|id| (id, (now, new.to_owned()))));
     }
 
-    /// What the broker has named in the place of an order.
+    /// Returns the id that Schwab announced for an order's replacement.
     pub(super) fn replacement_of(&self, id: &str) -> Option<String> {
         self.sightings()
             .replacements
@@ -98,7 +97,7 @@ impl SeenOrders {
             .map(|(_, new)| new.clone())
     }
 
-    /// What was before the order of this name left.
+    /// Returns the orders that existed before the order with this client id was sent.
     pub(super) fn baseline_for(&self, name: &str) -> SendBaseline<'_> {
         let sightings = self.sightings();
         let sent_at = sightings.sent_at.get(name).copied();
@@ -111,19 +110,19 @@ impl SeenOrders {
 }
 
 impl SendBaseline<'_> {
-    /// Whether the broker is known to have had this one already.
+    /// Returns whether an order appeared in a response before the send.
     pub(super) fn was_listed_before(&self, id: &str) -> bool {
         let at = self.sightings.first_listed_at.get(id);
         at.zip(self.sent_at)
             .is_some_and(|(at, sent_at)| *at < sent_at)
     }
 
-    /// Whether it is known what was there at all.
+    /// Returns whether the baseline is known, that is, this process sent the order.
     pub(super) fn is_known(&self) -> bool {
         self.sent_at.is_some()
     }
 
-    /// Whether neither lists nor the stream have shown this one before.
+    /// Returns whether an order appeared in neither a response nor the stream before the send.
     pub(super) fn is_new(&self, id: &str) -> bool {
         let streamed = self.sightings.first_streamed_at.get(id).zip(self.sent_at);
         !self.was_listed_before(id) && streamed.is_none_or(|(at, sent_at)| *at >= sent_at)
@@ -153,7 +152,7 @@ mod tests {
             [false, false, true, true]
         );
         drop(baseline);
-        // Another run has sent it: nothing is known.
+        // An order sent before a restart has no baseline.
         let baseline = seen_orders.baseline_for("two");
         assert!(!baseline.was_listed_before("old") && !baseline.is_known());
     }

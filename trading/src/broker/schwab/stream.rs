@@ -1,4 +1,4 @@
-//! Schwab's stream, which only says that something has happened; what it was is asked for then.
+//! Schwab's account activity stream. Its events only trigger a poll of the affected order.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio_tungstenite::tungstenite::Message;
 use super::{BrokerError, api_client::SchwabClient, seen_orders::SeenOrders};
 use crate::{broker::UpdateCallback, order::StreamUpdate};
 
-/// A stream that is silent for longer is dead: its heart beats every ten seconds.
+/// Idle time after which the stream is considered dead. Heartbeats come every ten seconds.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Listens until the connection ends.
+/// Streams order updates to `on_update` until the connection ends.
 pub(super) async fn stream_updates(
     client: &SchwabClient,
     seen_orders: &SeenOrders,
@@ -48,13 +48,13 @@ pub(super) async fn stream_updates(
                 let reason = response["content"]["msg"].as_str().unwrap_or_default();
                 return Err(BrokerError::Unauthorized(reason.to_owned()));
             }
-            // Asked for earlier, it would be refused.
+            // A subscription sent before the login response would be rejected.
             let subscription = json!({"keys": "Account Activity", "fields": "0,1,2,3"});
             let subscription = request(1, "ACCT_ACTIVITY", "SUBS", subscription);
             stream.send(subscription).await?;
         }
         if response["service"] == "ACCT_ACTIVITY" {
-            // What happened before is not told.
+            // Updates from before the subscription are not replayed.
             on_update(None);
         }
         for event in payload["data"].as_array().into_iter().flatten() {

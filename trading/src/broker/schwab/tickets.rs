@@ -1,4 +1,4 @@
-//! PURE: order tickets, as Schwab's API takes them.
+//! PURE: request bodies for Schwab's order endpoints.
 
 use serde_json::{Value, json};
 
@@ -8,12 +8,12 @@ use crate::{
     order_types::{OrderType, Side, TimeInForce, TrailOffset},
 };
 
-/// The broker's name for a share: several public clients of its API write BRK/B where we have BRK.B.
+/// Converts our symbol (`BRK.B`) to Schwab's (`BRK/B`), as several public clients of its API do.
 pub(super) fn to_schwab_symbol(symbol: &str) -> String {
     symbol.replace('.', "/")
 }
 
-/// An order as it is sent; an error, if the broker does not know such orders.
+/// Builds the body for a new order. Fails if Schwab does not support such an order.
 pub(super) fn order_body(order: &Order) -> Result<Value, String> {
     let request = &order.request;
     let single = |side: Side, kind: OrderType| -> Result<Value, String> {
@@ -45,7 +45,7 @@ pub(super) fn order_body(order: &Order) -> Result<Value, String> {
             };
             all["stopPriceLinkType"] = json!(kind);
             all["stopPriceOffset"] = decimal_to_json(offset);
-            // The price at which the shares could be traded: so does the broker's example for a sale.
+            // Trail the price at which the order could execute, as in Schwab's example of a sale.
             all["stopPriceLinkBasis"] = json!(match side {
                 Side::Sell => "BID",
                 Side::Buy => "ASK",
@@ -72,7 +72,7 @@ pub(super) fn order_body(order: &Order) -> Result<Value, String> {
     Ok(all)
 }
 
-/// The instruction of an order, or of its exit on the other side. `BUY` does not close a short position.
+/// Returns the instruction for an order or its exit. `BUY` does not close a short position.
 fn instruction(request: &OrderRequest, side: Side) -> &'static str {
     let closes =
         side != request.side || request.close_only == Some(true) || request.oco_stop.is_some();
@@ -83,7 +83,7 @@ fn instruction(request: &OrderRequest, side: Side) -> &'static str {
     }
 }
 
-/// How long an order holds, in the broker's words.
+/// Returns Schwab's `duration` value for a time in force.
 pub(crate) fn schwab_duration(ticket_duration: TimeInForce) -> &'static str {
     match ticket_duration {
         TimeInForce::Day => "DAY",
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
     use crate::order_types::{limit_at, stop_at};
 
-    /// As `equity_buy_to_cover_market` in schwab-py 1.5.1 builds it.
+    /// Matches `equity_buy_to_cover_market` in schwab-py 1.5.1.
     #[test]
     fn short_position_is_closed_with_buy_to_cover() {
         for (close_only, expected) in [(Some(true), "BUY_TO_COVER"), (None, "BUY")] {
@@ -113,7 +113,7 @@ mod tests {
         }
     }
 
-    /// As the broker's documents have it: «Conditional Order: One Cancels Another».
+    /// Matches «Conditional Order: One Cancels Another» in Schwab's documentation.
     #[test]
     fn oco_legs_are_sent_together() {
         let request = OrderRequest {
@@ -140,7 +140,7 @@ mod tests {
             let request = OrderRequest::new("AAPL", side, OrderType::TrailingStop(trail), 10);
             order_body(&Order::new("one", request, 0)).unwrap()
         };
-        // As in the broker's own example.
+        // As in Schwab's own example.
         let sale = order(Side::Sell, TrailOffset::Amount(Decimal::TEN));
         for (name, value) in [
             ("orderType", json!("TRAILING_STOP")),

@@ -10,7 +10,8 @@ use crate::{
     timestamp,
 };
 
-/// The types of transactions that move cash into or out of an account, from `TransactionType` in the Trader API.
+/// Transaction types that move cash into or out of an account, from `TransactionType` in the Trader
+/// API.
 const TRANSFER_TYPES: &str = "ACH_RECEIPT,ACH_DISBURSEMENT,CASH_RECEIPT,CASH_DISBURSEMENT,ELECTRONIC_FUND,WIRE_IN,WIRE_OUT,JOURNAL";
 
 impl Schwab {

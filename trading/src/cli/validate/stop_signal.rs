@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM during a validation: what was begun is taken back first.
+//! Handles Ctrl-C and SIGTERM during validation, so that trial orders are cleaned up before exit.
 
 use std::sync::{
     Arc,
@@ -7,15 +7,15 @@ use std::sync::{
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Who ends at once, by a second signal, does so as if it had been the first.
+/// Exit code after a second signal: the conventional one for SIGINT.
 const EXIT_INTERRUPTED: i32 = 130;
 
-/// Whether somebody wants the work to stop.
+/// Flag that is set when a stop signal arrives.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StopSignal(Arc<AtomicBool>);
 
 impl StopSignal {
-    /// Takes in signals from now on.
+    /// Installs the signal handlers.
     pub(super) fn install() -> Result<Self, String> {
         let failed = |error: std::io::Error| error.to_string();
         let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;

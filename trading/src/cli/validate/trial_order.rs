@@ -1,4 +1,4 @@
-//! One trial order at a broker, and what takes it back.
+//! Runs one trial order at a broker, and cleans up after it.
 
 use std::{
     collections::HashSet,
@@ -21,16 +21,16 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// How long a broker may take for a step.
+/// Time that the broker may take for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct TrialOrder<'a> {
     broker: &'a dyn Broker,
     symbol: &'a str,
     stop: &'a StopSignal,
-    /// All that may be at the broker, to be taken back if something goes wrong.
+    /// Orders that may have reached the broker, for cleanup after a failure.
     sent: Mutex<Vec<Order>>,
-    /// Whether that is being done: nothing stops it.
+    /// Whether cleanup is running. A stop signal does not interrupt it.
     is_cleaning_up: AtomicBool,
 }
 
@@ -45,7 +45,7 @@ impl<'a> TrialOrder<'a> {
         }
     }
 
-    /// Goes on unless somebody wants this to stop. Requests under way are awaited all the same.
+    /// Fails if a stop was requested. Requests in flight are still awaited.
     fn ensure_not_stopped(&self) -> Result<(), String> {
         match self.stop.is_requested() && !self.is_cleaning_up.load(Relaxed) {
             true => Err("stopped".into()),
@@ -53,7 +53,7 @@ impl<'a> TrialOrder<'a> {
         }
     }
 
-    /// Carries out one order of a kind; the first one learns the price for the others.
+    /// Runs the trial for one order type. The market order sets `price` for the other types.
     pub(super) async fn run(
         &self,
         order_type: &str,
@@ -69,7 +69,7 @@ impl<'a> TrialOrder<'a> {
         if order_type == "pair" {
             return self.run_oco(price).await;
         }
-        // Far away, so that it waits.
+        // Use prices far from the market, so that the order rests.
         let (half, more) = (
             (price / Decimal::TWO).round_dp(2),
             (price * Decimal::new(15, 1)).round_dp(2),
@@ -103,7 +103,7 @@ impl<'a> TrialOrder<'a> {
         Ok(format!("waited, and was canceled ({})", report.raw_status))
     }
 
-    /// A share that is held gets a profit and a stop, far away. The stop is moved, and all is taken back.
+    /// Buys a share, places a distant OCO order for it, moves the stop, then cancels and sells.
     async fn run_oco(&self, price: Decimal) -> Result<String, String> {
         self.fill_market_order(Side::Buy).await?;
         let at = |part: Decimal| (price * part).round_dp(2);
@@ -133,12 +133,12 @@ impl<'a> TrialOrder<'a> {
         };
         stop.last_report = Some(self.poll_until(&stop, is_moved).await?);
         stop.pending_replace = None;
-        // It may be another one by now.
+        // Moving the stop may have replaced the take-profit too.
         order.last_report = Some(self.poll_until(&order, OrderReport::is_open).await?);
         for part in [&order, &stop] {
             let id = part.last_report.as_ref().map(|report| report.id.clone());
             self.broker.ready().await;
-            // The one may have ended with the other: that is looked at.
+            // One leg may have been canceled with the other; the poll below decides.
             let _ = self.broker.cancel_order(&id.unwrap_or_default()).await;
             self.poll_until(part, |report| report.status == BrokerStatus::Canceled)
                 .await?;
@@ -160,12 +160,11 @@ impl<'a> TrialOrder<'a> {
         Ok(price.unwrap_or_default().round_dp(4).normalize())
     }
 
-    /// An order for one share.
     fn one_share_request(&self, side: Side, kind: OrderType) -> OrderRequest {
         OrderRequest::new(self.symbol, side, kind, 1)
     }
 
-    /// Sends an order; gives it as the broker has taken it.
+    /// Sends an order, and returns it with the broker's report.
     async fn send(&self, request: OrderRequest) -> Result<Order, String> {
         let id = format!("validate-{}", Uuid::from_u128(fastrand::u128(..)));
         let mut order = Order::new(&id, request, now_ms());
@@ -181,7 +180,7 @@ impl<'a> TrialOrder<'a> {
             )
         };
         if report.as_ref().is_err_and(|error| !is_indeterminate(error)) {
-            // Nothing was done.
+            // The order certainly was not placed.
             lock(&self.sent).pop();
         }
         let report = report.map_err(|error| error.to_string())?;
@@ -192,21 +191,21 @@ impl<'a> TrialOrder<'a> {
         Ok(order)
     }
 
-    /// Cancels what is open, and sells what is left; says how that went.
+    /// Cancels open orders and sells any remaining shares. Returns a summary.
     pub(super) async fn clean_up(&self) -> String {
         self.is_cleaning_up.store(true, Relaxed);
         let sent = lock(&self.sent).clone();
         let (mut held, mut leftovers) = (Decimal::ZERO, Vec::new());
         for order in &sent {
             let is_over = |report: &OrderReport| !report.is_open();
-            // One whose answer was lost may turn up late.
+            // An order whose response was lost may appear late.
             let Ok(report) = self.poll_until(order, |_| true).await else {
                 leftovers.push(format!("order {} may be open at the broker", order.id));
                 continue;
             };
             if report.is_open() {
                 self.broker.ready().await;
-                // What comes of it is looked at.
+                // The poll below shows the result.
                 let _ = self.broker.cancel_order(&report.id).await;
                 for leg in report.legs.iter().filter(|leg| leg.is_open()) {
                     self.broker.ready().await;

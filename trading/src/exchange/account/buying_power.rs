@@ -1,4 +1,4 @@
-//! PURE: buying power: what an account can pay, and what it can sell.
+//! PURE: checks of buying power and of the shares available to sell.
 
 use std::time::SystemTime;
 
@@ -11,7 +11,8 @@ use super::{
 use crate::order_types::{OrderType, Side};
 
 impl Account {
-    /// Says what the account must keep for each share of an order that is not yet placed.
+    /// Checks that the account can cover a new order. Returns the cash to reserve per share, which
+    /// is zero for a closing order.
     pub(super) fn check_buying_power(
         &self,
         order: &Order,
@@ -64,12 +65,12 @@ impl Account {
         }
     }
 
-    /// Whether an order may take shares that `wanted` asks for.
+    /// Returns whether `order` reserves shares that `candidate` would need.
     fn competes_for_shares(&self, order: &Order, candidate: &Order, now: SystemTime) -> bool {
         let is_open = matches!(order.status, Status::Working | Status::PartlyFilled)
-            // Its shares are free a moment later.
+            // A canceled order may release its shares late.
             || order.status == Status::Canceled && order.delays.shares_released_at.is_some_and(|at| now < at);
-        // Of the two exits of a bracket only one is filled.
+        // Only one of two exits can fill, so count them once.
         let is_counted = match order.link {
             OrderLink::Exit { sibling, .. } => {
                 let other = self.order(sibling);
@@ -80,7 +81,7 @@ impl Account {
         is_open && is_counted && order.symbol == candidate.symbol && order.side == candidate.side
     }
 
-    /// What new positions may cost.
+    /// Returns the cash available for new positions.
     pub(in super::super) fn buying_power(&self) -> Decimal {
         let opens = |order: &&Order| {
             !order.status.is_final() && !matches!(order.link, OrderLink::Exit { .. })
@@ -91,7 +92,7 @@ impl Account {
             .filter(opens)
             .map(|order| order.remaining() * order.reserved_per_share)
             .sum();
-        // What a short sale brought is kept, and as much again.
+        // A short sale ties up its proceeds, plus the same amount as margin.
         let short = self
             .positions
             .values()

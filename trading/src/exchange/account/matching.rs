@@ -1,4 +1,4 @@
-//! PURE: filling orders, and what follows from that.
+//! PURE: order matching, and the effect of fills on positions and linked orders.
 
 use std::time::SystemTime;
 
@@ -13,11 +13,11 @@ use super::{
 };
 use crate::order_types::{Side, TimeInForce};
 
-/// Of ten fills, so many are partial.
+/// Number of fills out of ten that are partial.
 const PARTIAL_FILLS_PER_TEN: u32 = 1;
 
 impl Account {
-    /// Fills what can be filled at these prices.
+    /// Fills all orders that are executable at the current quotes.
     pub(in super::super) fn match_orders(
         &mut self,
         mut quote: impl FnMut(&str) -> Quote,
@@ -59,7 +59,7 @@ impl Account {
         }
     }
 
-    /// Fills an order, now and then in part.
+    /// Fills an order, occasionally only in part.
     fn fill(&mut self, index: usize, price: Decimal, now: SystemTime) {
         let order = &mut self.orders[index];
         let left = order.remaining();
@@ -81,7 +81,7 @@ impl Account {
         self.execute(index, quantity, price, now);
     }
 
-    /// Fills the rest of an order at once.
+    /// Fills the whole remaining quantity of an order.
     fn fill_all(&mut self, index: usize, price: Decimal, now: SystemTime) {
         let left = self.orders[index].remaining();
         self.execute(index, left, price, now);
@@ -118,7 +118,7 @@ impl Account {
         }
     }
 
-    /// What follows from an order that is filled.
+    /// Handles a complete fill: activates an entry's exits, or cancels an exit's sibling.
     fn on_filled(&mut self, index: usize, now: SystemTime) {
         match self.orders[index].link {
             OrderLink::Standalone => {}
@@ -137,7 +137,7 @@ impl Account {
         }
     }
 
-    /// Cancels what makes no sense without an order.
+    /// Cancels the orders that depend on this one: its exits or its sibling.
     pub(super) fn cancel_linked_orders(&mut self, index: usize, now: SystemTime) {
         let others = match self.orders[index].link {
             OrderLink::Standalone => [None, None],

@@ -1,4 +1,4 @@
-//! PURE: groups of orders of which one ends another, and replacements of orders.
+//! PURE: one-cancels-other (OCO) groups, and replacing or modifying orders in them.
 
 use std::time::SystemTime;
 
@@ -12,8 +12,8 @@ use super::{
 use crate::order_types::OrderType;
 
 impl Account {
-    /// Takes a pair of orders that close what is held, with a profit or before the loss grows: one ends the other.
-    /// Gives the first.
+    /// Places an OCO pair that closes an existing position: a take-profit and a stop-loss. Returns
+    /// the id of the take-profit.
     pub(super) fn place_oco(
         &mut self,
         request: OrderRequest,
@@ -36,7 +36,7 @@ impl Account {
         Ok(id)
     }
 
-    /// An order that takes the profit of what is held, and the stop that goes with it.
+    /// Builds the stop-loss for a take-profit order, and links the two as an OCO pair.
     pub(super) fn link_oco(
         &mut self,
         mut profit: Order,
@@ -65,7 +65,7 @@ impl Account {
         [profit, loss]
     }
 
-    /// Both exits that an order is one of: the one that takes the profit first.
+    /// Returns both legs of the pair of exits that contains `id`, the take-profit first.
     pub(in super::super) fn oco_legs(&self, id: Uuid) -> Option<[Uuid; 2]> {
         let OrderLink::Exit { entry, sibling } = self.order(id)?.link else {
             return None;
@@ -77,7 +77,7 @@ impl Account {
         })
     }
 
-    /// Puts other orders in the place of some, all at once. If they cannot be, the old ones stay.
+    /// Atomically replaces several orders with a new request. On failure the old orders remain.
     pub(in super::super) fn replace_all(
         &mut self,
         old: &[Uuid],
@@ -88,7 +88,7 @@ impl Account {
         let old = old.iter().map(|id| self.open_order_index(*id));
         let old: Vec<usize> = old.collect::<Result<_, _>>()?;
         let before: Vec<Status> = old.iter().map(|index| self.orders[*index].status).collect();
-        // What they have promised is free for the new ones.
+        // The old orders' reserved cash and shares are available to the new ones.
         for index in &old {
             self.orders[*index].status = Status::Replaced;
         }
@@ -102,7 +102,7 @@ impl Account {
         placed
     }
 
-    /// Gives an order another price or quantity. It stays the same order.
+    /// Modifies an order's price or quantity in place, keeping its id.
     pub(in super::super) fn modify(
         &mut self,
         id: Uuid,
@@ -135,7 +135,7 @@ impl Account {
         Ok(())
     }
 
-    /// What follows for the other exit from a part of one that is filled: both are about the same shares.
+    /// Reduces or cancels the other exit after a partial fill, since both cover the same shares.
     pub(super) fn adjust_oco_sibling(&mut self, index: usize, filled: Decimal, now: SystemTime) {
         let OrderLink::Exit { sibling, .. } = self.orders[index].link else {
             return;

@@ -1,4 +1,4 @@
-//! Tests of an account: orders wait, are filled, end one another, and add up.
+//! Tests of order matching, linked orders, and the account's balances.
 
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
@@ -38,7 +38,7 @@ fn order_request(side: Side, kind: OrderType, quantity: i64) -> OrderRequest {
     }
 }
 
-/// An account that holds five shares, bought at 100.
+/// Returns an account that holds five shares, bought at 100.
 fn account_with_position() -> Account {
     let mut account = account();
     let buy = order_request(Side::Buy, OrderType::Market, 5);
@@ -48,7 +48,7 @@ fn account_with_position() -> Account {
 }
 
 fn match_at(account: &mut Account, price: i64) {
-    // Some fills are partial.
+    // Match repeatedly, since some fills are partial.
     (0..20).for_each(|_| account.match_orders(|_| quote_at(price), NOW));
 }
 
@@ -158,7 +158,7 @@ fn rejects_duplicate_unaffordable_and_final_orders() {
     );
 }
 
-/// As brokers do it, says `order::Late`.
+/// Covers the broker delays described in `order::Delays`.
 #[test]
 fn cancel_can_complete_fill_or_release_shares_late() {
     let then = Some(NOW + Duration::from_secs(5));
@@ -239,7 +239,7 @@ fn oco_or_trailing_stop_closes_position() {
     }
 }
 
-/// Alpaca changes open orders in place (alpacahq/alpaca-py#469).
+/// Alpaca adjusts open orders in place (alpacahq/alpaca-py#469).
 #[test]
 fn split_adjusts_positions_and_open_orders() {
     let mut account = account_with_position();
@@ -253,7 +253,7 @@ fn split_adjusts_positions_and_open_orders() {
 }
 
 proptest! {
-    /// Money and shares neither vanish nor appear, whatever is asked for.
+    /// No sequence of operations creates or destroys cash or shares.
     #[test]
     fn cash_and_shares_are_conserved(
         steps in proptest::collection::vec((0u8..5, 1i64..20, 50i64..150, any::<bool>()), 0..60))

@@ -1,4 +1,4 @@
-//! PURE: account activities: trades, what was charged for a day of them, and transfers of cash.
+//! PURE: Alpaca's account activities: fills, daily fees, and cash transfers.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -19,26 +19,25 @@ use super::{
 };
 use crate::{hours::to_new_york, http, order_types::Side, timestamp::format_rfc3339};
 
-/// Most that one answer lists.
 const MAX_PAGE_SIZE: usize = 100;
-/// All kinds in the broker's documents. Only FILL, FEE, CSD and CSW happen here.
+/// All activity types that Alpaca documents. Only FILL, FEE, CSD and CSW occur here.
 const ACTIVITY_TYPES: &str = "FILL FEE CFEE TRANS MISC ACATC ACATS CGD CSD CSW DIV DIVCGL DIVCGS DIVFEE DIVFT DIVNRA DIVROC DIVTW \
     DIVTXEX INT INTNRA INTTW JNL JNLC JNLS MA NC OPASN OPCA OPCSH OPEXC OPEXP OPTRD PTC PTR REORG SPIN SPLIT FOPT";
 
 pub(super) struct ActivityQuery {
-    /// None, if all are wanted.
+    /// Activity types to return; `None` for all.
     kinds: Option<Vec<String>>,
     after: Option<SystemTime>,
     until: Option<SystemTime>,
     size: usize,
     is_oldest_first: bool,
-    /// The last one of the page before.
+    /// Id of the last activity on the previous page.
     page_token: Option<String>,
 }
 
-/// Something that happened.
+/// An entry in the activity list.
 struct Activity {
-    /// By it they are in order: it begins with the time in New York, or with the day of a fee.
+    /// Also the sort key: it starts with the New York time, or with the date for a fee.
     id: String,
     created_at: SystemTime,
     kind: &'static str,
@@ -59,7 +58,7 @@ impl ActivityQuery {
         if let Some(kind) = kinds.iter().flatten().find(is_unknown) {
             return Err(ApiError::UnknownActivityType(kind.clone()));
         }
-        // A day alone begins at midnight.
+        // A date without a time means midnight.
         let time = |text: String| match text.len() {
             10 => query_time(&format!("{text}T00:00:00Z")),
             _ => query_time(&text),
@@ -122,7 +121,7 @@ impl ActivityQuery {
     }
 }
 
-/// The time in New York, as names of activities begin.
+/// Formats a New York time as the prefix of an activity id.
 fn id_timestamp(at: OffsetDateTime) -> String {
     let ((hour, minute, second, ms), date) = (at.time().as_hms_milli(), at.date());
     let (month, day) = (u8::from(date.month()), date.day());
@@ -183,7 +182,7 @@ fn transfer_activity(at: SystemTime, cash: Decimal) -> Activity {
     }
 }
 
-/// What is charged for the trades of a day.
+/// Totals of one day's trades, on which fees are based.
 #[derive(Default)]
 struct DailyTotals {
     trades: usize,
@@ -193,7 +192,8 @@ struct DailyTotals {
     value: Decimal,
 }
 
-/// What was charged until now: for each day and kind one sum, "rounded up to the nearest penny".
+/// Returns the fees charged so far: one sum per day and fee type, "rounded up to the nearest
+/// penny".
 fn fee_activities(account: &Account, fee_schedule: &FeeSchedule, now: SystemTime) -> Vec<Activity> {
     let mut days: BTreeMap<SystemTime, DailyTotals> = BTreeMap::new();
     for trade in &account.trades {
@@ -243,7 +243,7 @@ fn fee_activity(
         return None;
     }
     let midnight = to_new_york(at.into()).replace_time(Time::MIDNIGHT);
-    // The same whenever it is asked for.
+    // Derive the id from a hash, so that it is stable across requests.
     let digest = Sha256::digest(format!("{} {kind} {}", account.id, format_rfc3339(at)));
     let unique: [u8; 16] = std::array::from_fn(|at| digest[at]);
     let unique = uuid::Builder::from_random_bytes(unique).into_uuid();

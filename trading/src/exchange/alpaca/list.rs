@@ -1,4 +1,4 @@
-//! PURE: the list of orders, with its filters.
+//! PURE: filters and pages Alpaca's order list.
 
 use std::time::SystemTime;
 
@@ -14,11 +14,10 @@ use super::{
 };
 use crate::{http, order_types::Side};
 
-/// Most that one answer lists.
 const MAX_PAGE_SIZE: usize = 500;
 
 pub(super) struct OrderQuery {
-    /// Only those that wait, or only those that do not.
+    /// Selects only open or only closed orders; `None` for both.
     is_open: Option<bool>,
     after: Option<SystemTime>,
     until: Option<SystemTime>,
@@ -26,7 +25,7 @@ pub(super) struct OrderQuery {
     side: Option<Side>,
     limit: usize,
     is_oldest_first: bool,
-    /// Whether orders of a bracket stand under its entry.
+    /// Whether legs are listed under their parent order.
     is_nested: bool,
 }
 
@@ -75,7 +74,7 @@ impl OrderQuery {
     }
 
     fn matches(&self, order: &Order) -> bool {
-        // Of a pair, the other stands below the one.
+        // In an OCO pair, the stop is a leg of the take-profit.
         let is_leg = |part| matches!(part, OrderLink::Exit { entry, .. } if entry != order.id);
         let is_nested_leg = self.is_nested && is_leg(order.link);
         self.is_open

@@ -9,10 +9,10 @@ use super::super::{
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
-/// The prefix of access tokens. Any other token is the key of an account without a secret.
+/// Prefix of access tokens. Any other token is treated as the key of an account without a secret.
 pub(in super::super) const TOKEN_PREFIX: &str = "oauth-";
 
-/// Responds to `/oauth/…`.
+/// Handles requests to `/oauth/…`.
 pub(in super::super) fn handle_request(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     match (request.method.as_str(), &*request.path) {
         (_, "/oauth/authorize") => consent::authorize(venue, request),
@@ -21,7 +21,8 @@ pub(in super::super) fn handle_request(venue: &Venue, request: &HttpRequest) -> 
     }
 }
 
-/// The application's id and secret are in the form, and the token does not expire.
+/// Exchanges an authorization code for an access token that does not expire. The client id and
+/// secret are in the form body.
 fn issue_token(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     let form = request.form();
     let field = |name: &str| form.get(name).map_or("", String::as_str);

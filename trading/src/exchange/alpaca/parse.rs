@@ -1,4 +1,4 @@
-//! PURE: reading orders from requests.
+//! PURE: parses and validates Alpaca order requests.
 
 use serde::Deserialize;
 
@@ -52,7 +52,7 @@ impl OrderBody {
         &self.symbol
     }
 
-    /// What is wanted, if it makes sense at these prices.
+    /// Validates the order against the current quote, and converts it to an `OrderRequest`.
     pub(super) fn into_request(self, quote: Quote) -> Result<OrderRequest, String> {
         json_fields::validate_symbol(&self.symbol)?;
         if self.extended_hours {
@@ -61,7 +61,7 @@ impl OrderBody {
         let side = json_fields::parse_side(&self.side)?;
         let time_in_force = parse_time_in_force(&self.time_in_force)?;
         let is_oco = self.order_class.as_deref() == Some("oco");
-        // The limit of a pair is told with its profit.
+        // An OCO order has its limit price in `take_profit`.
         let profit = self.take_profit.filter(|_| is_oco);
         let limit = self.limit_price.or(profit.and_then(|it| it.limit_price));
         let kind = match self.kind.as_str() {
@@ -75,7 +75,7 @@ impl OrderBody {
                 PriceField::new("stop_price", self.stop_price),
             )?,
         };
-        // So does the broker (alpacahq/Alpaca-API#80).
+        // Alpaca also rejects superfluous prices (alpacahq/Alpaca-API#80).
         if self.limit_price.is_some() && kind.limit().is_none()
             || self.stop_price.is_some() && kind.stop().is_none()
         {
@@ -209,7 +209,7 @@ mod tests {
         ask: Decimal::ONE_HUNDRED,
     };
 
-    /// An order for one share with these fields changed.
+    /// Parses a market order for one share, with `fields` overridden.
     fn parse_order(fields: &Value) -> Result<OrderRequest, String> {
         let mut order = json!({"symbol": "AAPL", "qty": "1", "side": "buy", "type": "market",
                                "time_in_force": "day"});

@@ -1,4 +1,4 @@
-//! PURE: orders, accounts, positions and refusals, as answers have them.
+//! PURE: renders orders, accounts, positions and errors in Alpaca's JSON format.
 
 use std::time::SystemTime;
 
@@ -21,7 +21,7 @@ use crate::{
     timestamp,
 };
 
-/// An order, with the orders that depend on it.
+/// Renders an order with its legs.
 pub(super) fn order(account: &Account, id: Uuid) -> Value {
     let Some(order) = account.order(id) else {
         return Value::Null;
@@ -39,7 +39,6 @@ pub(super) fn order(account: &Account, id: Uuid) -> Value {
     body
 }
 
-/// An order by itself.
 pub(super) fn order_without_legs(order: &Order) -> Value {
     let kind = order.kind.name();
     let ended =
@@ -160,7 +159,7 @@ pub(super) fn position(symbol: &str, position: Position, quote: Quote) -> Value 
     })
 }
 
-/// Numbers are numbers here.
+/// Renders a quote. Unlike elsewhere in this API, prices are JSON numbers.
 pub(super) fn quote(quote: Quote, now: SystemTime) -> Value {
     let number = |price: Decimal| price.to_string().parse::<f64>().ok();
     json!({
@@ -170,7 +169,7 @@ pub(super) fn quote(quote: Quote, now: SystemTime) -> Value {
     })
 }
 
-/// What the stream says of something that happened.
+/// Renders an order update for the `trade_updates` stream.
 pub(super) fn update(order_update: &OrderUpdate) -> Value {
     let order = &order_update.order;
     let event = match order_update.event {
@@ -196,7 +195,7 @@ pub(super) fn update(order_update: &OrderUpdate) -> Value {
     update
 }
 
-/// Says why a request fails.
+/// Returns the HTTP status and body for an error.
 pub(super) fn api_error(api_error: &ApiError) -> (StatusCode, Value) {
     let plain = |status: u16, message: &str| {
         let code = u32::from(status) * 100_000 + 10_000;
@@ -263,7 +262,7 @@ fn status(order: &Order) -> &'static str {
             OrderType::Stop { .. } | OrderType::StopLimit { .. }
         );
     match order.status {
-        // The stop of a bracket is held until its price comes.
+        // The stop leg of a bracket is reported as held until it triggers.
         Status::Working | Status::PartlyFilled if order.delays.cancel_at.is_some() => {
             "pending_cancel"
         }
@@ -278,7 +277,7 @@ fn status(order: &Order) -> &'static str {
     }
 }
 
-/// Alpaca has no foreign listings.
+/// Returns the asset class of a symbol. Alpaca has no foreign listings.
 fn asset_class(symbol: &str) -> &'static str {
     match InstrumentKind::of(symbol) {
         InstrumentKind::UsStock | InstrumentKind::ForeignStock => "us_equity",
@@ -287,7 +286,7 @@ fn asset_class(symbol: &str) -> &'static str {
     }
 }
 
-/// The same for the same symbol.
+/// Derives a stable asset id from a symbol.
 fn asset_id(symbol: &str) -> Uuid {
     let mut bytes = [0; 16];
     symbol

@@ -1,4 +1,4 @@
-//! The stream of order updates.
+//! Alpaca's WebSocket stream of order updates.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ use crate::http::HttpResponse;
 
 const UPDATES_STREAM: &str = "trade_updates";
 
-/// What a client says; the second way to log in names its fields otherwise.
+/// A message from the client. The `auth` form has the credentials at the top level, the
+/// `authenticate` form in `data`.
 #[derive(Deserialize)]
 struct ClientMessage {
     action: String,
@@ -48,12 +49,12 @@ impl ClientMessage {
     }
 }
 
-/// Turns a request into a WebSocket.
+/// Upgrades a request to a WebSocket and serves the stream on it.
 pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
     socket::accept_upgrade(request, async move |socket| serve(&venue, socket).await)
 }
 
-/// Who listens to what.
+/// Authentication and subscription state of one connection.
 #[derive(Default)]
 struct Subscriber {
     account: Option<Receiver<OrderUpdate>>,
@@ -75,7 +76,7 @@ async fn serve(venue: &Venue, mut socket: Socket) -> Result<(), Error> {
                 json!({"stream": UPDATES_STREAM, "data": render::update(&update)})
             }
         };
-        // Binary, as the broker itself sends its JSON.
+        // Alpaca sends its JSON in binary frames.
         socket.send(Message::binary(outgoing.to_string())).await?;
     }
 }

@@ -1,4 +1,4 @@
-//! PURE: reading orders from requests.
+//! PURE: parses and validates IBKR order requests.
 
 use serde::Deserialize;
 
@@ -8,10 +8,10 @@ use crate::{
     order_types::{OrderType, Side, TimeInForce},
 };
 
-/// So long a name may be, as the documents of 2026 have it.
+/// Maximum length of `cOID`, according to the 2026 documentation.
 const MAX_CLIENT_ID_LEN: usize = 64;
 
-/// One order, or one and its two exits.
+/// Body of a placement request: one order, a bracket, or an OCO pair.
 #[derive(Debug, Deserialize)]
 pub(super) struct OrdersBody {
     orders: Vec<Ticket>,
@@ -24,7 +24,7 @@ struct Ticket {
     #[serde(rename = "cOID")]
     name: Option<String>,
     parent_id: Option<String>,
-    /// The orders of a request are a group, of which one ends the others.
+    /// Marks the orders of the request as a one-cancels-other group.
     #[serde(default)]
     is_single_group: bool,
     order_type: String,
@@ -43,7 +43,7 @@ impl Ticket {
         match self.order_type.as_str() {
             "MKT" => json_fields::order_type("market", price, price),
             "LMT" => json_fields::order_type("limit", price, price),
-            // Its only price is the one that is waited for.
+            // For a stop order, `price` is the stop price.
             "STP" => json_fields::order_type("stop", price, price),
             "STOP_LIMIT" | "STP LMT" => json_fields::order_type(
                 "stop_limit",
@@ -104,7 +104,7 @@ impl Ticket {
 }
 
 impl Ticket {
-    /// A profit and a stop for shares that are held.
+    /// Combines two tickets, a take-profit and a stop for the same shares, into an OCO request.
     fn to_oco_request(&self, other: &Self) -> Result<OrderRequest, String> {
         if self.parent_id.is_some() || other.parent_id.is_some() {
             return Err("a group without an entry has no parentId".into());
@@ -127,11 +127,11 @@ impl Ticket {
     }
 }
 
-/// What is asked for.
+/// A parsed request to place or modify an order.
 #[derive(Clone, Debug)]
 pub(super) enum Submission {
     New(OrderRequest),
-    /// The order with this number, as it is to be: with other prices, or for more or fewer shares.
+    /// Modifies the prices or quantity of the order with this id.
     Modify(String, OrderRequest),
 }
 
@@ -142,14 +142,14 @@ impl Submission {
     }
 }
 
-/// What an order is to be like, as somebody says who changes one.
+/// Body of a request to modify an order.
 #[derive(Debug, Deserialize)]
 #[serde(transparent)]
 pub(super) struct ModifyBody(Ticket);
 
 impl ModifyBody {
-    /// What is wanted of the order with this number. What people are refused through the broker's other API is refused
-    /// here, too (nautechsystems/nautilus_trader#2978, erdewit/ib_insync#647).
+    /// Converts the body to a modification of order `id`. Rejects what users report that IBKR's
+    /// other API rejects (nautechsystems/nautilus_trader#2978, erdewit/ib_insync#647).
     pub(super) fn into_submission(self, id: &str) -> Result<Submission, String> {
         let Self(ticket) = self;
         if ticket.is_single_group {
@@ -166,7 +166,7 @@ impl ModifyBody {
 }
 
 impl OrdersBody {
-    /// What is wanted, if it makes sense.
+    /// Validates the tickets and converts them to an `OrderRequest`.
     pub(super) fn into_request(self) -> Result<OrderRequest, String> {
         let [entry, exits @ ..] = &self.orders[..] else {
             return Err("there is no order".into());
@@ -176,7 +176,7 @@ impl OrdersBody {
             [stop] if entry.is_single_group && stop.is_single_group => {
                 return entry.to_oco_request(stop);
             }
-            // As people are told who send several orders that have nothing to do with each other.
+            // The error that users report for several unrelated orders in one request.
             _ if exits.iter().any(|exit| exit.parent_id.is_none()) => {
                 let message = "parentId parameter is required and not set for child order(s)";
                 return Err(message.into());
@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(request.kind.stop(), Some("9.5".parse().unwrap()));
     }
 
-    /// As a limit and a stop rested together on a paper account in 2026.
+    /// On a paper account in 2026, a limit and a stop rested together in this way.
     #[test]
     fn single_group_without_entry_parses_as_oco() {
         let profit = ticket(

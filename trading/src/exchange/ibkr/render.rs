@@ -1,4 +1,4 @@
-//! PURE: orders, accounts and prices, as answers have them.
+//! PURE: renders orders, accounts and quotes in IBKR's JSON format.
 
 use rust_decimal::Decimal;
 use serde_json::{Value, json};
@@ -18,12 +18,12 @@ use crate::{
     order_types::{OrderType, Side, TimeInForce},
 };
 
-/// The first order of an account has the next number.
+/// An account's order ids count up from this value plus one.
 const ORDER_ID_BASE: usize = 1_700_000_000;
-/// What symbols are made of here.
+/// Characters that `conid` can encode.
 const SYMBOL_ALPHABET: &[u8; 37] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789 ";
 
-/// The number of a contract: the symbol, written in another way.
+/// Encodes a symbol as a contract id, in base 38.
 pub(super) fn conid(symbol: &str) -> u64 {
     let at = |letter: u8| SYMBOL_ALPHABET.iter().position(|one| *one == letter);
     let letters = symbol
@@ -32,7 +32,7 @@ pub(super) fn conid(symbol: &str) -> u64 {
     letters.fold(0, |sum, letter| (sum * 38 + letter) % (1 << 53))
 }
 
-/// The symbol of a contract.
+/// Decodes a contract id to its symbol.
 pub(super) fn symbol(mut conid: u64) -> Option<String> {
     let mut letters = Vec::new();
     while conid > 0 {
@@ -42,7 +42,7 @@ pub(super) fn symbol(mut conid: u64) -> Option<String> {
     }
     letters.reverse();
     let symbol = String::from_utf8(letters).ok()?;
-    // The exchange writes a point where this broker has a space.
+    // The exchange writes a dot where IBKR has a space.
     (!symbol.is_empty()).then(|| symbol.replace(' ', "."))
 }
 
@@ -54,7 +54,8 @@ pub(super) fn security_type(symbol: &str) -> &'static str {
     }
 }
 
-/// The description of an option has its OCC symbol and its multiplier in brackets, as in recorded positions.
+/// Returns the contract description. For an option it has the OCC symbol and multiplier in
+/// brackets, as in recorded positions.
 fn description(symbol: &str) -> String {
     let ticker = ticker(symbol);
     match InstrumentKind::of(symbol) {
@@ -63,7 +64,7 @@ fn description(symbol: &str) -> String {
     }
 }
 
-/// What people call the account; those on paper begin so.
+/// Returns the IBKR account number. Paper accounts start with `DU`.
 pub(super) fn account_number(account: &Account) -> String {
     let sum = crc32fast::hash(account.number.as_bytes());
     format!("DU{:07}", sum % 10_000_000)
@@ -74,17 +75,17 @@ pub(super) fn order_number(account: &Account, id: Uuid) -> usize {
     ORDER_ID_BASE + 1 + at.unwrap_or_default()
 }
 
-/// Where an order with this number is.
+/// Converts an IBKR order id to an index into the account's orders.
 pub(super) fn order_index(number: &str) -> Option<usize> {
     number.parse::<usize>().ok()?.checked_sub(ORDER_ID_BASE + 1)
 }
 
-/// An order by its number.
+/// Looks up an order by its IBKR order id.
 pub(super) fn find_order<'a>(account: &'a Account, number: &str) -> Option<&'a Order> {
     account.orders().get(order_index(number)?)
 }
 
-/// `is_elsewhere` says that the user has logged in elsewhere.
+/// Renders the authentication status. `is_competing` means that the user has logged in elsewhere.
 pub(super) fn auth_status(is_competing: bool) -> Value {
     json!({"authenticated": !is_competing, "established": !is_competing, "competing": is_competing, "connected": true,
            "message": "", "MAC": "00:00:00:00:00:00", "serverInfo": {"serverName": "play", "serverVersion": "1"},
@@ -106,16 +107,16 @@ pub(super) fn portfolio_account(number: &str) -> Value {
            "tradingType": "STKNOPT", "covestor": false})
 }
 
-/// The name that was sent with an order. The exits of another one have none.
+/// Returns the client order id. The exits of a bracket have none.
 pub(super) fn order_ref(order: &Order) -> Option<&String> {
     (!order.is_exit() || order.is_oco_leg()).then_some(&order.client_id)
 }
 
-/// An order in the list of a day.
+/// Renders a row of the day's live order list.
 pub(super) fn live_order(account: &Account, order: &Order) -> Value {
     let contract = order.symbol.replace('.', " ");
     let kind = kind(order.kind);
-    // No document says so, but recorded rows have it.
+    // Undocumented, but present in recorded rows.
     let parent = match order.link {
         OrderLink::Exit { entry, .. } if !order.is_oco_leg() => {
             Some(order_number(account, entry).to_string())
@@ -148,7 +149,7 @@ pub(super) fn live_order(account: &Account, order: &Order) -> Value {
         "price": order.kind.limit().map(|price| price.to_string()).unwrap_or_default(),
     });
     if let Some(stop) = order.kind.stop() {
-        // As the rows of a paper account had it in 2026.
+        // As recorded on a paper account in 2026.
         row["stop_price"] = json!(stop.to_string());
     }
     if let Some(parent) = parent {
@@ -157,7 +158,7 @@ pub(super) fn live_order(account: &Account, order: &Order) -> Value {
     row
 }
 
-/// An order by itself.
+/// Renders the response of the order status endpoint.
 pub(super) fn order_status(account: &Account, order: &Order) -> Value {
     json!({
         "order_id": order_number(account, order.id),
@@ -183,7 +184,7 @@ pub(super) fn order_status(account: &Account, order: &Order) -> Value {
 fn status_name(order: &Order) -> &'static str {
     match order.status {
         Status::Held => "PreSubmitted",
-        // It has no word for a part.
+        // IBKR has no status for a partial fill.
         Status::Working | Status::PartlyFilled => "Submitted",
         Status::Filled => "Filled",
         Status::Canceled | Status::Replaced => "Cancelled",
@@ -222,7 +223,7 @@ pub(super) fn order_error(order_error: &OrderError) -> String {
     }
 }
 
-/// The companies that have this symbol: one of them is in another country.
+/// Renders the contracts that match a symbol, including foreign ones that clients must skip.
 pub(super) fn stock_contracts(symbol: &str) -> Value {
     let contract = |conid: u64, exchange: &str, is_us: bool| json!({"conid": conid, "exchange": exchange, "isUS": is_us});
     let foreign = conid(&format!("{symbol} F"));
@@ -247,7 +248,7 @@ pub(super) fn quote(conid: u64, market: &mut Market) -> Value {
     })
 }
 
-/// What is held, as the pages of a cache have it.
+/// Renders the positions in the format of the cached, paged endpoint.
 pub(super) fn positions(account: &Account, market: &mut Market) -> Vec<Value> {
     let positions = account.positions.iter();
     let rows = positions.map(|(symbol, positions)| {
@@ -273,7 +274,7 @@ pub(super) fn positions(account: &Account, market: &mut Market) -> Vec<Value> {
     rows.collect()
 }
 
-/// The same as it is now: this list has other names.
+/// Renders the positions in the format of the real-time endpoint, which uses different field names.
 pub(super) fn realtime_positions(account: &Account, market: &mut Market) -> Value {
     let names = [
         ("contractDesc", "description"),
@@ -294,7 +295,7 @@ pub(super) fn realtime_positions(account: &Account, market: &mut Market) -> Valu
     Value::Array(all)
 }
 
-/// What was won or lost today.
+/// Renders the day's profit and loss.
 pub(super) fn daily_pnl(account: &Account, market: &mut Market) -> Value {
     let total = account.cash + stock_market_value(account, market);
     let deposits: Decimal = account.deposits.iter().map(|(_, cash)| cash).sum();
@@ -303,7 +304,7 @@ pub(super) fn daily_pnl(account: &Account, market: &mut Market) -> Value {
     json!({"topic": "spl", "args": {part: parts}})
 }
 
-/// The worth of all shares.
+/// Returns the market value of all positions.
 fn stock_market_value(account: &Account, market: &mut Market) -> Decimal {
     let positions = account.positions.iter();
     positions

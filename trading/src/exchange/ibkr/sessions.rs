@@ -1,4 +1,4 @@
-//! Sessions: who is logged in, and questions that wait for a yes.
+//! IBKR sessions: logins, per-session state, and pending order confirmations.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,35 +16,36 @@ use crate::{
     order_types::OrderType,
 };
 
-/// From one list to the next.
+/// Minimum time between requests for a rate-limited list.
 const MIN_LIST_INTERVAL: Duration = Duration::from_millis(4_900);
-/// Pages of positions are so old.
+/// Time for which pages of positions are cached.
 const POSITION_CACHE_TTL: Duration = Duration::from_secs(60);
-/// Whoever comes without a login comes through the gateway, where a person has logged in.
+/// User of requests without a token. They are assumed to come through the gateway, where a person
+/// has logged in.
 const GATEWAY_USER: &str = "gateway";
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Sessions {
-    /// By the token that requests carry.
+    /// Maps each bearer token to its user.
     tokens: BTreeMap<String, String>,
-    /// Those who have asked for their accounts.
+    /// Users who have called `/iserver/accounts` in this session.
     initialized: BTreeSet<String>,
-    /// What each is not asked any more.
+    /// Ids of the confirmation prompts that each user has suppressed.
     suppressed: BTreeMap<String, BTreeSet<String>>,
-    /// When each has had a list that can be had once in a while.
+    /// Time of the last request for each rate-limited list, by user and path.
     listed_at: BTreeMap<(String, String), Instant>,
-    /// The lists that each has asked for in this session: before that, they are empty.
+    /// Lists that each user has requested in this session. The first request returns an empty list.
     primed: BTreeSet<(String, String)>,
-    /// How many orders each had when this session began.
+    /// Number of orders that each user had when the current session began.
     prior_order_count: BTreeMap<String, usize>,
-    /// What each held a while ago.
+    /// Cached positions of each user, with the time they were read.
     position_cache: BTreeMap<String, (Instant, Vec<Value>)>,
-    /// The question that each has to answer, and the order that it is about.
+    /// Each user's pending confirmation: its reply id and the order.
     pending_confirmations: BTreeMap<String, (String, Submission)>,
 }
 
 impl Sessions {
-    /// Whose account a request is about.
+    /// Returns the credentials of the account that a request belongs to.
     pub(super) fn credentials_for_request(&self, request: &HttpRequest) -> Option<Credentials> {
         self.credentials_for_token(request.bearer_token())
     }
@@ -57,7 +58,7 @@ impl Sessions {
         Some((user.to_owned(), String::new()))
     }
 
-    /// Another session begins for somebody with so many orders.
+    /// Starts a new session for a user who has `orders` orders so far.
     pub(super) fn renew(&mut self, user: &str, orders: usize) {
         self.initialized.remove(user);
         self.suppressed.remove(user);
@@ -66,7 +67,7 @@ impl Sessions {
         self.prior_order_count.insert(user.to_owned(), orders);
     }
 
-    /// How many orders an earlier session has left.
+    /// Returns the number of orders placed in earlier sessions.
     pub(super) fn prior_order_count(&self, user: &str) -> usize {
         self.prior_order_count
             .get(user)
@@ -74,12 +75,12 @@ impl Sessions {
             .unwrap_or_default()
     }
 
-    /// Whether this session has asked for this list before.
+    /// Marks a list as requested in this session, and returns whether it had been requested before.
     pub(super) fn prime_list(&mut self, user: &str, path: &str) -> bool {
         !self.primed.insert((user.to_owned(), path.to_owned()))
     }
 
-    /// What somebody held when it was last looked at, so long ago at most.
+    /// Returns a user's cached positions, calling `load` if the cache has expired.
     pub(super) fn position_cache(
         &mut self,
         user: &str,
@@ -105,7 +106,7 @@ impl Sessions {
         self.initialized.contains(user)
     }
 
-    /// Whether a list can be had again.
+    /// Returns whether a rate-limited list may be requested now, and if so records the request.
     pub(super) fn try_acquire_list(&mut self, user: &str, path: &str) -> bool {
         let key = (user.to_owned(), path.to_owned());
         let last = self.listed_at.get(&key);
@@ -123,7 +124,8 @@ impl Sessions {
         suppressed.extend(ids);
     }
 
-    /// What is asked back before an order is taken, if anything is.
+    /// Returns the confirmation prompt for an order, if it needs one, and stores the order as
+    /// pending.
     pub(super) fn request_confirmation(
         &mut self,
         user: &str,
@@ -159,7 +161,7 @@ impl Sessions {
         }]))
     }
 
-    /// The order that a question was about.
+    /// Removes and returns the pending order with this reply id.
     pub(super) fn take_confirmation(&mut self, user: &str, reply: &str) -> Option<Submission> {
         let pending = self.pending_confirmations.get(user);
         pending.filter(|(pending, _)| pending == reply)?;
@@ -169,13 +171,13 @@ impl Sessions {
     }
 }
 
-/// What a signed text says of itself; whether the signature is right is not looked at.
+/// Decodes the claims of a JWT without verifying its signature.
 fn unverified_claims(jwt: &str) -> Option<Value> {
     let body = URL_SAFE_NO_PAD.decode(jwt.split('.').nth(1)?).ok()?;
     serde_json::from_slice(&body).ok()
 }
 
-/// The first token, for a program that proves who it is.
+/// Issues the OAuth access token for a client assertion, the first step of a login.
 pub(super) fn token(request: &HttpRequest) -> HttpResponse {
     let form = request.form();
     let jwt = form
@@ -198,7 +200,7 @@ pub(super) fn token(request: &HttpRequest) -> HttpResponse {
     }
 }
 
-/// The second one, for a user's session.
+/// Issues the token for a user's SSO session, the second step of a login.
 pub(super) fn open_sso_session(venue: &Venue, request: &HttpRequest) -> HttpResponse {
     let jwt = unverified_claims(&String::from_utf8_lossy(request.body()));
     let user = jwt.and_then(|claims| claims["credential"].as_str().map(str::to_owned));

@@ -1,4 +1,4 @@
-//! The stream of order updates.
+//! IBKR's WebSocket stream of order updates and profit and loss.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,10 +18,10 @@ use super::{
 use crate::{http::HttpResponse, timestamp::now_ms};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// How often it says what was won.
+/// Interval between profit and loss updates.
 const PNL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Turns a request into a WebSocket.
+/// Upgrades a request to a WebSocket and serves the stream on it.
 pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
     let query = request.uri().query().unwrap_or_default();
     let mut query = form_urlencoded::parse(query.as_bytes());

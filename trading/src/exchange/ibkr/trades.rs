@@ -1,4 +1,4 @@
-//! PURE: the list of trades. The commission of a trade is there a moment later than the trade.
+//! PURE: IBKR's list of trades. A trade's commission appears a little later than the trade.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,10 +16,10 @@ use super::{
 use crate::{json_fields::decimal_to_json, order_types::Side, timestamp};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
-/// Trades of so many days are known.
+/// Maximum number of days that the list covers.
 const MAX_HISTORY_DAYS: u32 = 7;
 
-/// The trades of so many days, the newest first; without a number, of this one.
+/// Renders the trades of the last `days` days (default 1), newest first.
 pub(super) fn list(
     account: &Account,
     fee_schedule: &FeeSchedule,

@@ -1,4 +1,4 @@
-//! Logins, and the tokens that stand for them.
+//! Schwab's OAuth logins, with their access and refresh tokens.
 
 use std::{
     collections::BTreeMap,
@@ -18,46 +18,46 @@ use super::{
 };
 use crate::http::{self, HttpRequest, HttpResponse};
 
-/// How long they hold: what requests are made with, what renews that.
+/// Lifetimes of access and refresh tokens.
 const ACCESS_TOKEN_TTL: Duration = Duration::from_secs(30 * 60);
 const REFRESH_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 #[derive(Clone, Debug)]
 struct Token {
     login: Credentials,
-    /// For whose program it is.
+    /// OAuth client that the token was issued to.
     client: String,
     expires_at: Instant,
 }
 
-/// By what each is said to be.
+/// Issued tokens, keyed by their value, and each login's quirks.
 #[derive(Debug, Default)]
 pub(in super::super) struct Logins {
     access_tokens: BTreeMap<String, Token>,
     refresh_tokens: BTreeMap<String, Token>,
-    /// By the key of the login's account.
+    /// Keyed by the login's account key.
     quirks: BTreeMap<String, Quirks>,
 }
 
 impl Logins {
-    /// Whose account a request is about.
+    /// Returns the credentials for a valid access token.
     pub(super) fn credentials_for_token(&self, token: &str) -> Option<Credentials> {
         let found = self.access_tokens.get(token)?;
         let is_valid = found.expires_at > Instant::now() && !self.quirks(&found.login.0).is_revoked;
         is_valid.then(|| found.login.clone())
     }
 
-    /// How the broker deals with a login.
+    /// Returns the quirks enabled for a login.
     pub(super) fn quirks(&self, key: &str) -> Quirks {
         self.quirks.get(key).cloned().unwrap_or_default()
     }
 
-    /// Deals otherwise with a login from now on.
+    /// Replaces the quirks of a login.
     pub(in super::super) fn set_quirks(&mut self, key: &str, quirks: Quirks) {
         self.quirks.insert(key.to_owned(), quirks);
     }
 
-    /// New tokens for a code or a renewal; the second one is for the next renewal.
+    /// Exchanges an authorization code or a refresh token for an access token and a refresh token.
     fn exchange_grant(
         &mut self,
         codes: &mut AuthorizationCodes,
@@ -81,7 +81,7 @@ impl Logins {
         }
         let (access, refresh_token) = (format!("I0.{}@", random_token()), grant.to_owned());
         let refresh_token = match grant_type {
-            // Its week goes on.
+            // Refreshing does not extend the refresh token's week.
             "refresh_token" => refresh_token,
             _ => {
                 if let Some(quirks) = self.quirks.get_mut(&granted.login.0) {
@@ -92,7 +92,7 @@ impl Logins {
                     expires_at: now + REFRESH_TOKEN_TTL,
                     ..granted.clone()
                 };
-                // A new login ends the one before.
+                // A new login revokes the tokens of the previous one.
                 self.refresh_tokens
                     .retain(|_, old| old.login != granted.login);
                 self.access_tokens
@@ -110,7 +110,7 @@ impl Logins {
     }
 }
 
-/// Answers to `/v1/oauth/…`.
+/// Handles requests to `/v1/oauth/…`.
 pub(super) fn handle_request(venue: &Venue, request: &HttpRequest, endpoint: &str) -> HttpResponse {
     match (request.method.as_str(), endpoint) {
         (_, "authorize") => consent::authorize(venue, request),

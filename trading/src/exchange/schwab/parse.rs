@@ -1,4 +1,4 @@
-//! PURE: reading orders from requests.
+//! PURE: parses and validates Schwab order requests.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -25,7 +25,7 @@ pub(super) struct OrderBody {
     order_leg_collection: Vec<Leg>,
     #[serde(default)]
     child_order_strategies: Vec<OrderBody>,
-    /// The broker refuses it.
+    /// Parsed only to reject it, as Schwab does.
     tag: Option<Value>,
 }
 
@@ -44,7 +44,7 @@ struct Instrument {
 }
 
 impl OrderBody {
-    /// What is wanted, if it makes sense.
+    /// Validates the order and converts it to an `OrderRequest`.
     pub(super) fn into_request(self) -> Result<OrderRequest, String> {
         match self.order_strategy_type.as_str() {
             "OCO" => self.into_oco_request(),
@@ -52,7 +52,8 @@ impl OrderBody {
         }
     }
 
-    /// A profit and a stop for shares that are held, as in the broker's «Conditional Order: One Cancels Another».
+    /// Converts a take-profit and a stop for an existing position, as in Schwab's «Conditional
+    /// Order: One Cancels Another».
     fn into_oco_request(self) -> Result<OrderRequest, String> {
         if self.order_type.is_some() || !self.order_leg_collection.is_empty() {
             return Err("an OCO is its two children, and nothing by itself".into());
@@ -100,7 +101,7 @@ impl OrderBody {
         if !quantity.fract().is_zero() {
             return Err("quantity must be whole".into());
         }
-        // Class shares have a slash (several public clients of the API write them so).
+        // Share classes are written with a slash, as in several public clients of the API.
         let symbol = &leg.instrument.symbol;
         if symbol.contains('.') {
             return Err(format!("Invalid symbol {symbol}"));
@@ -125,7 +126,7 @@ impl OrderBody {
         })
     }
 
-    /// What is to be changed: the order in the other's place is told as a whole.
+    /// Converts the body of a replace request, which specifies the whole new order.
     pub(super) fn into_replace_request(self) -> Result<ReplaceRequest, String> {
         let request = self.into_request()?;
         Ok(ReplaceRequest {
@@ -185,7 +186,7 @@ impl OrderBody {
         }
     }
 
-    /// The pair of orders that the first one triggers: the one that takes the profit comes first.
+    /// Returns the two exits that a TRIGGER order activates, the take-profit first.
     fn exits(&self) -> Result<(OrderType, OrderType), String> {
         let [oco] = &self.child_order_strategies[..] else {
             return Err("a TRIGGER has one child here".into());

@@ -1,48 +1,48 @@
-//! PURE: manners of the broker that not every login meets. Each is switched on for one login.
+//! PURE: Schwab behaviours that only some logins encounter. Tests enable them per login.
 
 use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 
-/// How the broker deals with a login.
+/// Quirks enabled for one login.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(default, deny_unknown_fields)]
 pub(in super::super) struct Quirks {
-    /// How far its clock is ahead, in s.
+    /// Seconds by which the broker's clock is ahead.
     #[serde(rename = "clock")]
     pub(super) clock_skew_secs: i64,
-    /// The login has so many more accounts, and the one that it opened comes last. Users of Schwab-AutoTrader and of
-    /// schwab-api have had their pension traded so.
+    /// Number of additional accounts, listed before the login's own. Users of Schwab-AutoTrader and
+    /// schwab-api have accidentally traded their pension accounts this way.
     #[serde(rename = "more_accounts")]
     pub(super) extra_accounts: u8,
-    /// What the answer to a new order names.
     #[serde(rename = "names")]
     pub(super) location_header: LocationHeader,
-    /// The broker takes only orders that close a position, as `isClosingOnlyRestricted` says in its OpenAPI.
+    /// Accepts only orders that close a position, like `isClosingOnlyRestricted` in Schwab's
+    /// OpenAPI description.
     pub(super) closing_only: bool,
-    /// The login has ended before its week was over, as after a new password.
+    /// The login was revoked before its week was over, as after a password change.
     #[serde(rename = "ended")]
     pub(super) is_revoked: bool,
 }
 
-/// What the answer to a new order names. Both other ways are reported of the API that Schwab took over
-/// (studerw/td-ameritrade-client#54).
+/// Order that the `Location` header of a placement response points to. Both deviations were
+/// reported for the API that Schwab took over (studerw/td-ameritrade-client#54).
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum LocationHeader {
     #[default]
     #[serde(rename = "it")]
     NewOrder,
-    /// Nothing, as when it was filled at once.
+    /// No header, as when the order was filled immediately.
     #[serde(rename = "nothing")]
     Missing,
-    /// Another order of the account, as when that was triggered at the moment.
+    /// A different order of the account, as when that one triggered at the same time.
     #[serde(rename = "another")]
     OtherOrder,
 }
 
 impl Quirks {
-    /// A time, as this broker's clock has it.
+    /// Converts a time to the broker's skewed clock.
     pub(super) fn broker_time(&self, at: SystemTime) -> SystemTime {
         let skew = Duration::from_secs(self.clock_skew_secs.unsigned_abs());
         match self.clock_skew_secs < 0 {
@@ -51,7 +51,7 @@ impl Quirks {
         }
     }
 
-    /// The keys of all accounts that a login reaches, as the broker lists them.
+    /// Returns the keys of all accounts of a login, in the order that the broker lists them.
     pub(super) fn account_keys(&self, key: &str) -> Vec<String> {
         let more = (1..=self.extra_accounts).map(|number| format!("{key}#{number}"));
         more.chain([key.to_owned()]).collect()

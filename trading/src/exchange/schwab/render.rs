@@ -1,4 +1,4 @@
-//! PURE: orders, accounts, quotes and refusals, as answers have them.
+//! PURE: renders orders, accounts, quotes and errors in Schwab's JSON format.
 
 use std::time::SystemTime;
 
@@ -25,19 +25,19 @@ use crate::{
     timestamp::{self, now_ms},
 };
 
-/// What people call the account.
+/// Returns the human-readable account number.
 pub(super) fn account_number(account: &Account) -> String {
     let sum = crc32fast::hash(account.number.as_bytes());
     format!("{:08}", sum % 100_000_000)
 }
 
-/// What stands for that in paths.
+/// Returns the hash that identifies the account in URL paths.
 pub(super) fn account_hash(account: &Account) -> String {
     let digest = Sha256::digest(account_number(account));
     digest.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
-/// An order's number: they are counted.
+/// Returns Schwab's sequential id of an order.
 pub(super) fn order_number(account: &Account, id: Uuid) -> usize {
     let at = account.orders().iter().position(|order| order.id == id);
     ORDER_ID_BASE + 1 + at.unwrap_or_default()
@@ -53,8 +53,8 @@ pub(super) fn order(account: &Account, order: &Order, quirks: &Quirks) -> Value 
     body
 }
 
-/// Two orders of which one ends the other. What holds them together has no status, and the number of the last one, as
-/// recorded at the API that Schwab took over (schwab-py keeps it among its tests).
+/// Renders an OCO pair. The container has no status and shares the id of its last leg, as recorded
+/// from the API that Schwab took over (in schwab-py's test data).
 pub(super) fn oco_order(account: &Account, both: [Uuid; 2], quirks: &Quirks) -> Value {
     let parts = both.into_iter().filter_map(|id| account.order(id));
     let is_open = parts.clone().any(|order| !order.status.is_final());
@@ -160,14 +160,14 @@ pub(super) fn instrument(symbol: &str) -> Value {
             );
             json!({"assetType": "OPTION", "cusip": cusip, "symbol": symbol, "optionPremiumMultiplier": multiplier})
         }
-        // Schwab has no coins and no foreign listings.
+        // Schwab has no crypto and no foreign listings.
         _ => json!({"assetType": "EQUITY", "cusip": cusip, "symbol": symbol.replace('.', "/")}),
     }
 }
 
 fn status(status: Status) -> &'static str {
     match status {
-        // It has no word for a part.
+        // Schwab has no status for a partial fill.
         Status::Working | Status::PartlyFilled => "WORKING",
         Status::Held => "AWAITING_PARENT_ORDER",
         Status::Filled => "FILLED",
@@ -245,7 +245,7 @@ pub(super) fn quote(symbol: &str, market: &mut Market) -> Value {
     })
 }
 
-/// Where the stream is, and what it is asked with.
+/// Renders the user preferences, which contain the stream's URL and login parameters.
 pub(super) fn preferences(account: &Account, host: &str) -> Value {
     let number = account_number(account);
     json!({
@@ -279,13 +279,13 @@ pub(super) fn order_error(order_error: &OrderError) -> String {
     }
 }
 
-/// A time, as answers have it: whole seconds.
+/// Formats a timestamp as in Schwab's responses, in whole seconds.
 pub(super) fn timestamp(at: SystemTime) -> String {
     let truncated = timestamp::from_ms(timestamp::to_ms(at) / 1_000 * 1_000);
     timestamp::format_rfc3339(truncated).replace('Z', "+0000")
 }
 
-/// A time, as the header `Date` has it.
+/// Formats a timestamp for the `Date` header.
 pub(super) fn http_date(at: SystemTime) -> String {
     let text = OffsetDateTime::from(at)
         .format(&Rfc2822)
@@ -293,7 +293,7 @@ pub(super) fn http_date(at: SystemTime) -> String {
     text.replace("+0000", "GMT")
 }
 
-/// What the stream says has happened.
+/// Returns the stream's message type for an order status.
 pub(super) fn activity_type(side: Side, status: Status) -> &'static str {
     match (status, side) {
         (Status::Working | Status::Held, _) => "OrderAccepted",

@@ -1,4 +1,5 @@
-//! The stream that only says that something has happened. What it was is asked for then.
+//! Schwab's WebSocket stream of account activity. It only signals that an order changed; clients
+//! then fetch the details.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,17 +22,17 @@ use crate::{http::HttpResponse, timestamp::now_ms};
 const ACTIVITY_SERVICE: &str = "ACCT_ACTIVITY";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Turns a request into a WebSocket.
+/// Upgrades a request to a WebSocket and serves the stream on it.
 pub(in super::super) fn stream(venue: Arc<Venue>, request: &mut Request<Incoming>) -> HttpResponse {
     socket::accept_upgrade(request, async move |socket| serve(&venue, socket).await)
 }
 
-/// Who listens to what.
+/// Authentication and subscription state of one connection.
 #[derive(Default)]
 struct Subscriber {
-    /// The account's key and secret, and what happens there.
+    /// Credentials and order updates of the logged-in account.
     account: Option<((String, String), Receiver<OrderUpdate>)>,
-    /// What it named its account in its wish to hear of it.
+    /// Key from the client's subscribe command, echoed in each update.
     subscription_key: Option<String>,
 }
 
@@ -77,7 +78,7 @@ impl Subscriber {
         let incoming: Value = serde_json::from_slice(incoming).unwrap_or_default();
         let requests = match &incoming["requests"] {
             Value::Array(requests) => requests.clone(),
-            // One by itself.
+            // A single request, not wrapped in `requests`.
             _ => vec![incoming],
         };
         let responses = requests

@@ -1,4 +1,4 @@
-//! PURE: transactions: the shares that were traded, and beside them each fee; transfers of cash.
+//! PURE: Schwab's transactions: trades with itemized fees, and cash transfers.
 
 use std::time::{Duration, SystemTime};
 
@@ -17,9 +17,10 @@ use super::{
 };
 use crate::{http, json_fields::decimal_to_json, order_types::Side};
 
-/// "Maximum number of transactions in response is 3000. Maximum date range is 1 year."
+/// Schwab's documented limits: "Maximum number of transactions in response is 3000. Maximum date
+/// range is 1 year."
 const QUERY_LIMITS: (usize, Duration) = (3_000, Duration::from_secs(366 * 24 * 3_600));
-/// The first transaction of an account has the next number.
+/// An account's transaction ids count from this value.
 const TRANSACTION_ID_BASE: usize = 80_000_000_000;
 
 pub(super) struct TransactionQuery {
@@ -51,7 +52,7 @@ impl TransactionQuery {
         })
     }
 
-    /// A trade is there once its fees are.
+    /// Returns the matching transactions. A trade appears only once its fees are known.
     pub(super) fn execute(
         &self,
         account: &Account,

@@ -3,8 +3,9 @@ use crate::fees::Fee;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Runs steps that are `step_ms` apart: `+10@100` buys, `-10@100` sells, `!10@100` sells with
-/// `closeOnly`, and `=10` is a position. Returns the profit of each trade: `-` if it closes nothing.
+/// Runs steps `step_timeout_ms` apart: `+10@100` buys, `-10@100` sells, `!10@100` sells with
+/// `closeOnly`, and `=10` reports a position. Returns each trade's profit, or `-` if it closes
+/// nothing.
 fn profits(steps: &str, step_ms: u64) -> String {
     let (mut trades, mut holdings) = (Vec::new(), Vec::new());
     for (index, step) in steps.split(' ').enumerate() {
@@ -39,7 +40,7 @@ fn profits(steps: &str, step_ms: u64) -> String {
 
 #[test]
 fn lots_are_matched_fifo() {
-    // Of the second sale, three close what is left and two are sold short.
+    // In the second sale, three shares close the position and two are sold short.
     let steps = "=0 +10@100 +5@120 =15 -12@130 -5@110 =-2 +2@100 =0";
     assert_eq!(profits(steps, HOUR_MS), "- - 320 -30 20");
 }
@@ -51,7 +52,7 @@ fn unknown_cost_basis_affects_only_unexplained_shares() {
             "=100 +10@100 =110 -100@110 =10 -10@110 =0",
             "- HeldBefore 100",
         ),
-        // The folder is from a release that did not record positions.
+        // Data from a release that did not record positions.
         ("-5@110 +5@100 =100", "HeldBefore HeldBefore"),
         // A split, seen before the sale or only after it.
         (
@@ -134,12 +135,12 @@ fn opening_fees_count_when_lot_is_closed() {
         let net = all.map(|entry| entry.net_pnl.map(|net| i64::try_from(net).unwrap()));
         net.collect::<Vec<_>>()
     };
-    // Of the last six, three are sold short: their fee counts when they are bought back.
+    // Three of the last six shares are sold short; their fee counts when they are bought back.
     let known = [None, None, Some(15 - 35), Some(2 - 8), Some(3 - 9)];
     assert_eq!(net(&all), known);
     all[1].fee = Fee::Unknown;
     assert_eq!(net(&all), [None; 5]);
-    // What is charged for the day is counted there.
+    // A daily charge is not deducted from individual trades.
     all[1].fee = Fee::InDailyCharge;
     assert_eq!(net(&all)[2], Some(15 - 25));
 }

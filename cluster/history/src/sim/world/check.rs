@@ -1,15 +1,16 @@
-//! Checks of the invariants after every step.
+//! Invariant checks that run after every step.
 
 use std::collections::BTreeMap;
 
 use super::{CheckResult, SLOT_COUNT, World};
 use crate::slots::{EpochChain, EpochId, NodeId, Position, SlotMessage, SlotNo};
 
-/// What a message may have beside what is cut to size: a chain, marks, a large record.
+/// Allowance for the parts of a message that are not chunked: a chain, watermarks, a large record.
 const MESSAGE_OVERHEAD_BYTES: usize = 2500;
 
 impl World {
-    /// What others are told must be so, and stay so.
+    /// Checks that an outgoing message is small enough, round-trips through the codec, and reports
+    /// only durable state.
     pub(super) fn check_send(
         &mut self,
         host: usize,
@@ -43,7 +44,7 @@ impl World {
         Ok(())
     }
 
-    /// A promise never falls.
+    /// Checks that promises never decrease and that no epoch below a promise is adopted.
     pub(super) fn check_promises(&mut self, host: usize) -> CheckResult {
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
@@ -96,11 +97,12 @@ impl World {
         else {
             return Ok(());
         };
-        // Whoever noted a later one, though it came to nothing, rightly looks for its copies.
+        // A node that stored a later assignment rightly looks for that epoch's replicas, even if
+        // the epoch never opened.
         if self.oracles[usize::from(slot)].has_assignment_between(last, epoch) {
             return Ok(());
         }
-        // The copy of a node that was removed is given up.
+        // Replicas on removed nodes do not count.
         let is_counted = |node: &NodeId| !self.rates.is_elastic || membership.voters.contains(node);
         let mut replica_set = replica_set.into_iter().filter(is_counted);
         match replica_set.find(|node| self.has_intact_epoch(*node, slot, last)) {
@@ -109,7 +111,7 @@ impl World {
         }
     }
 
-    /// Whether a node has all of an epoch that it held, and no doubt of it.
+    /// Returns whether a node's log contains the epoch and is not suspect.
     fn has_intact_epoch(&self, node: NodeId, slot: SlotNo, epoch: EpochId) -> bool {
         let host = self
             .hosts
@@ -130,9 +132,11 @@ impl World {
         })
     }
 
-    /// 2: no epoch commits as kept what a higher one lacks, once a quorum has that one's record.
+    /// Invariant 2: once a quorum has stored a higher epoch's assignment, no lower epoch
+    /// quorum-commits an entry that the higher one lacks.
     ///
-    /// What it does have may be committed late: the follower's acknowledgement was under way.
+    /// Entries that the higher epoch does have may be committed late, if the follower's
+    /// acknowledgement was in flight.
     pub(super) fn check_superseded_commit(&self, slot: SlotNo, position: Position) -> CheckResult {
         let hosts = self.hosts.iter().filter(|host| !host.is_gone);
         let stored = hosts

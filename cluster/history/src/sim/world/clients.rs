@@ -1,4 +1,4 @@
-//! Random acts of clients.
+//! Random client behaviour, and the checks on clients at the end of a run.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    /// The connection breaks; its node notices later.
+    /// Breaks a client's connection. Its node notices only later.
     pub(super) fn drop_connection(&mut self, client: usize) {
         if let Some((host, boot, conn)) = self.clients[client].connection {
             self.clients[client].disconnect();
@@ -67,7 +67,8 @@ impl World {
         self.schedule_actions(host)
     }
 
-    /// 6, 9 and 10: all clients are there, have everything, and each has one home.
+    /// Invariants 6, 9 and 10: every client is connected, has all its events, and has exactly one
+    /// live socket.
     pub(super) fn check_clients_caught_up(&self) -> CheckResult {
         for (index, client) in self.clients.iter().enumerate() {
             let (Some((host, _, conn)), Some(pid)) = (client.connection, &client.pid) else {
@@ -109,7 +110,7 @@ impl World {
         Ok(())
     }
 
-    /// 10: what would be restored is what the client was told.
+    /// Invariant 10: the stored record has exactly the rooms that were confirmed to the client.
     fn check_record(
         &self,
         index: usize,

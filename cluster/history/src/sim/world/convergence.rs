@@ -1,10 +1,11 @@
-//! The end of a run: once nothing fails any more, all must be well soon.
+//! The end of a run: stops the faults and checks that the cluster converges.
 
 use super::{CheckResult, FaultProfile, SLOT_COUNT, World};
 use crate::slots::{EpochChain, Position, Rule};
 
 impl World {
-    /// Nothing goes wrong from now on: ways are healed, all run, nobody drains.
+    /// Stops injecting faults, restores all links, restarts all hosts and cancels drains without a
+    /// handover.
     pub(super) fn stop_faults(&mut self) -> CheckResult {
         self.faults_stopped = true;
         self.blocked_links.clear();
@@ -21,8 +22,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether each slot has one kept owner, which has a follower if there can be one, and both
-    /// have all that can be had.
+    /// Checks that each slot has exactly one owner with a quorum-committed epoch and, if possible,
+    /// a follower, and that both have finished their backfill.
     pub(super) fn check_healthy(&self) -> CheckResult {
         let hosts = self.hosts.iter().filter(|host| !host.is_gone);
         let count = hosts.clone().count();
@@ -75,14 +76,14 @@ impl World {
         Ok(())
     }
 
-    /// Up to where a slot's owner can be read.
+    /// Returns the commit position of a slot's owner.
     pub(super) fn head(&self, slot: u8) -> Option<Position> {
         let processes = self.hosts.iter().flat_map(|host| &host.process);
         let mut open = processes.filter_map(|process| process.core.snapshot(slot).owned_epoch);
         open.next().map(|(epoch, _, seq)| Position { epoch, seq })
     }
 
-    /// From where on anybody has entries of a branch.
+    /// Returns the lowest sequence number above which any node has a branch's entries.
     fn lowest_available_seq(&self, slot: u8, chain: &EpochChain) -> u64 {
         let processes = self.hosts.iter().flat_map(|host| &host.process);
         let peeks = processes.map(|process| process.core.snapshot(slot));
@@ -105,7 +106,7 @@ impl World {
         (0..SLOT_COUNT as u8).any(holds)
     }
 
-    /// 3 and 7: what was kept is on the branch that goes on, and can be read.
+    /// Invariants 3 and 7: every quorum-committed event is on the surviving branch and readable.
     pub(super) fn check_committed_readable(&self) -> CheckResult {
         for slot in 0..SLOT_COUNT as u8 {
             let oracle = &self.oracles[usize::from(slot)];

@@ -1,4 +1,4 @@
-//! A simulated node's edge: does the core's actions, emits, and restarts after a crash.
+//! The simulated driver: executes the core's actions, submits emits, and cleans up after a crash.
 
 use super::host::Emit;
 use super::{CheckResult, Event, FaultProfile, World};
@@ -7,7 +7,7 @@ use crate::slots::{
 };
 
 impl World {
-    /// How long the disk takes this time.
+    /// Returns a random latency for one disk write.
     fn disk_latency_ms(&mut self) -> u64 {
         if self.rng.percent(self.rates.slow_disk_percent) && !self.faults_stopped {
             self.rng.below(1500)
@@ -16,7 +16,7 @@ impl World {
         }
     }
 
-    /// Does what follows, at once or at the end of the turn.
+    /// Executes a host's pending actions, immediately or at the end of its turn.
     pub(super) fn schedule_actions(&mut self, host: usize) -> CheckResult {
         if self.rates.turn_ms == 0 || self.faults_stopped {
             return self.run_actions(host);
@@ -38,8 +38,8 @@ impl World {
         self.run_actions(host)
     }
 
-    /// Only what a process is told is gathered: time, the disk and gossip are not heard before what
-    /// followed from that is done.
+    /// Executes a host's pending actions now. Only messages and requests are batched into turns;
+    /// ticks, disk completions and gossip wait until the earlier actions are done.
     pub(super) fn run_actions(&mut self, host: usize) -> CheckResult {
         if let Some(process) = &mut self.hosts[host].process {
             process.has_pending_turn = false;
@@ -191,7 +191,7 @@ impl World {
             } => {
                 self.stats.committed += 1;
                 self.oracles[usize::from(slot)].record_commit(position, quorum_committed)?;
-                // An agreed roster has invariant 13 instead.
+                // With an agreed roster, invariant 13 applies instead.
                 if quorum_committed && !self.rates.is_elastic {
                     self.check_superseded_commit(slot, position)?;
                 }
@@ -212,7 +212,7 @@ impl World {
         Ok(())
     }
 
-    /// How long an id must be known; none where clocks are set.
+    /// Returns the time for which emit ids must be deduplicated, or `None` if clocks jump.
     fn id_ttl_ms(&self) -> Option<u64> {
         match self.profile {
             FaultProfile::ClockSkew => None,
@@ -281,7 +281,7 @@ impl World {
         }
     }
 
-    /// What a host that ends leaves open.
+    /// Ends a host's process: its pending emits become unresolved and its clients disconnect.
     pub(super) fn end_process(&mut self, host: usize) {
         if let Some(process) = self.hosts[host].process.take() {
             self.unresolved_emits.extend(process.emits.into_values());

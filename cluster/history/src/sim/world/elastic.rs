@@ -10,7 +10,7 @@ use crate::slots::{NodeId, ResetCause, Rule};
 
 /// Maximum number of hosts at a time.
 const MAX_HOSTS: usize = 7;
-/// Deadline of a hand-over.
+/// Deadline of a handover.
 const DRAIN_DEADLINE_MS: u64 = 8000;
 
 impl World {
@@ -18,8 +18,8 @@ impl World {
         self.hosts.iter().filter(|host| !host.is_gone)
     }
 
-    /// Whether two hosts have the same id. Nothing else fails meanwhile: a clone that is cut off from
-    /// its original cannot be told from a restart.
+    /// Whether two hosts have the same id. No other fault is injected meanwhile, because a clone
+    /// that is partitioned from its original is indistinguishable from a restart.
     pub(super) fn has_clone(&self) -> bool {
         let ids: BTreeSet<NodeId> = self.present_hosts().map(|host| host.id).collect();
         ids.len() < self.present_hosts().count()
@@ -65,7 +65,7 @@ impl World {
         self.start(host)
     }
 
-    /// Sends SIGTERM.
+    /// Simulates SIGTERM: the host starts draining and handing over its slots.
     pub(super) fn start_leaving(&mut self, host: usize) {
         let deadline_ms = self.now(host).monotonic_ms + DRAIN_DEADLINE_MS;
         let it = &mut self.hosts[host];
@@ -81,8 +81,8 @@ impl World {
         }
     }
 
-    /// Stops a draining node once its hand-over is finished or out of time. It stays away only if
-    /// it has left the roster with nothing to report.
+    /// Stops a draining node once its handover has finished or timed out. The node stays away only
+    /// if it has left the roster with nothing to report.
     pub(super) fn finish_leaving(&mut self, host: usize) {
         let (now_ms, it) = (self.now(host).monotonic_ms, &self.hosts[host]);
         let Some(process) = &it.process else {
@@ -142,7 +142,7 @@ impl World {
         self.start(host)
     }
 
-    /// An operator forgets a node that was stopped, and that returns with its disk after all.
+    /// Stops a node, makes all others forget it, and later restarts it with its old disk.
     fn forget_and_restart(&mut self, host: usize) -> CheckResult {
         self.elastic_stats.forgotten += 1;
         self.trace(|| format!("host{host} is forgotten"));
@@ -160,7 +160,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a host is to hold slots. A new one must have met its cluster first.
+    /// Returns whether a host is ready to hold slots. A new host must have met its cluster first.
     pub(super) fn is_ready(&self, host: usize) -> bool {
         let it = &self.hosts[host];
         it.process.is_some() && !it.is_draining && !it.awaits_first_contact

@@ -1,52 +1,55 @@
-//! Probabilities of all that is random in the simulation.
+//! Probabilities and delays of the simulation's random faults.
 //!
-//! Worlds with the usual odds go through a little of everything, and never through a lot of one
-//! thing: so courses that take several of one kind in a row do not happen. Worlds at odds have
-//! their odds drawn from the seed, each by itself (swarm testing: Groce and others 2012).
+//! The default rates produce a little of every fault but never many of one kind, so failures that
+//! need several in a row do not occur. Swarm runs therefore draw each rate independently from the
+//! seed (swarm testing: Groce and others 2012).
 
 use super::FaultProfile;
 use tidings_bounds::sim::SimRng;
 
-/// In one world. Percentages, and milliseconds at most.
+/// Fault rates of one world. Durations are upper bounds.
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct FaultRates {
-    /// How many nodes there are at first, if that is not left to chance.
+    /// Initial number of nodes, or `None` for a random number.
     pub(super) hosts: Option<usize>,
-    /// Messages are lost; those that open a feed, beside that.
+    /// Chance that a message is lost. `feed_loss_percent` applies in addition to `FeedOpen`
+    /// messages.
     pub(super) loss_percent: u64,
     pub(super) feed_loss_percent: u64,
-    /// Messages of OPEN come twice; those that open a feed; all others.
+    /// Chance that a message is duplicated: for messages that open a slot, for `FeedOpen`, and for
+    /// all others.
     pub(super) duplicate_percent: [u64; 3],
-    /// How much later.
+    /// Delay of a duplicate after the original.
     pub(super) duplicate_delay_ms: u64,
-    /// Messages come late.
+    /// Chance that a message is delayed.
     pub(super) delay_percent: u64,
-    /// The disk is slow.
+    /// Chance that a disk write is slow.
     pub(super) slow_disk_percent: u64,
-    /// A process stands still for a while.
+    /// Chance that a process stalls at a tick.
     pub(super) stall_percent: u64,
-    /// How often gossip is looked at.
+    /// Interval at which a process reads its gossip state.
     pub(super) gossip_poll_ms: u64,
-    /// How long a process gathers what it is told before it does what follows: a turn. None if it
-    /// does so each time.
+    /// Time for which a process batches inputs before it executes their actions (a turn). Zero
+    /// disables batching.
     pub(super) turn_ms: u64,
-    /// A client changes its rooms; loses its connection.
+    /// Chance per step that a client joins or leaves a room. The next field is that of a
+    /// disconnect.
     pub(super) room_change_percent: u64,
     pub(super) disconnect_percent: u64,
-    /// How soon the next thing is done.
+    /// Interval between random operations.
     pub(super) operation_interval_ms: u64,
-    /// How soon what went down starts again.
+    /// Time until a stopped host restarts.
     pub(super) downtime_ms: u64,
-    /// A cut is one between two halves.
+    /// Chance that a network fault splits the cluster into two groups.
     pub(super) partition_percent: u64,
-    /// Nothing to do is a reason to grow.
+    /// Chance that an otherwise idle step adds a node.
     pub(super) grow_percent: u64,
     /// Whether nodes run a version with automatic membership. If not, they behave as during an
     /// upgrade from one without.
     pub(super) is_elastic: bool,
     /// Time after which a dead voter is removed even without a replacement.
     pub(super) remove_after_ms: u64,
-    /// How long a way stays cut.
+    /// Time for which a link stays blocked.
     pub(super) link_outage_ms: u64,
 }
 
@@ -77,7 +80,7 @@ impl Default for FaultRates {
 }
 
 impl FaultRates {
-    /// Nothing goes wrong by chance.
+    /// Returns rates without any random faults.
     pub(in crate::sim) fn fault_free(hosts: usize) -> Self {
         Self {
             hosts: Some(hosts),
@@ -90,7 +93,7 @@ impl FaultRates {
         }
     }
 
-    /// Some odds.
+    /// Draws each rate at random.
     pub(in crate::sim) fn random(rng: &mut SimRng) -> Self {
         Self {
             hosts: *rng.pick(&[None, Some(2), Some(3), Some(4), Some(5)]),
@@ -117,9 +120,10 @@ impl FaultRates {
         }
     }
 
-    /// Odds for a world with automatic membership: the usual ones, or drawn.
+    /// Returns rates for a world with automatic membership, based on either default or random
+    /// rates.
     pub(in crate::sim) fn random_elastic(rng: &mut SimRng, profile: FaultProfile) -> Self {
-        // A single copy is no match for a power cut.
+        // A single replica cannot survive a power loss.
         let min_hosts = if profile == FaultProfile::SingleFault {
             2
         } else {

@@ -1,4 +1,4 @@
-//! A simulated daemon: what a node does for the clients that are connected to it.
+//! The simulated daemon: handles connects, joins and recovery records for a node's clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,19 +17,21 @@ use crate::slots::{
 #[derive(Clone, Debug)]
 pub(super) struct RoomMembership {
     pub(super) slot: SlotNo,
-    /// Where it began, as the client was told: names it. None until the room is fed.
+    /// Join position as confirmed to the client, which identifies the membership. `None` until the
+    /// room's feed has started.
     pub(super) start: Option<Position>,
-    /// Up to where it has everything.
+    /// Position up to which the socket has all events of the room.
     pub(super) delivered_up_to: Position,
-    /// It has left, but that is not written. Until then it gets everything: if it comes back
-    /// before, it is in the room, and its cursor must be true of it.
+    /// Whether the socket has left the room and that is not committed yet. It receives all events
+    /// until then: if the client reconnects earlier, it is still in the room and its cursor must be
+    /// valid for it.
     pub(super) is_leaving: bool,
 }
 
-/// How far a socket has come.
+/// Stage of a socket's connection setup.
 #[derive(Debug, Default)]
 pub(super) enum SocketPhase {
-    /// Its record is being taken, or written for the first time.
+    /// The socket's record is being taken over or written for the first time.
     #[default]
     Opening,
     Recovering(Box<Recovery>),
@@ -40,7 +42,7 @@ pub(super) enum SocketPhase {
 pub(super) struct Socket {
     pub(super) client: usize,
     pub(super) pid: Bytes,
-    /// The slot of its record.
+    /// Slot in which the socket's record is stored.
     pub(super) record_slot: SlotNo,
     pub(super) record: RecoveryRecord,
     pub(super) offset: Option<Offset>,
@@ -48,26 +50,26 @@ pub(super) struct Socket {
     pub(super) members: BTreeMap<Room, RoomMembership>,
     pub(super) cursor: Cursor,
     pub(super) buffered: Vec<(SlotNo, Arc<Entry>)>,
-    /// A write of the record is under way, another must follow.
+    /// Whether a write of the record is in flight. `needs_rewrite` means that another must follow.
     pub(super) is_writing: bool,
     pub(super) needs_rewrite: bool,
-    /// Where it took its record over, or wrote it first.
+    /// Position at which the socket took over or created its record.
     pub(super) taken_at: Option<Position>,
-    /// Where the last write was.
+    /// Position of the record's last write.
     pub(super) last_write: Option<Position>,
-    /// Whether its record was taken, or last written, in a kept epoch.
+    /// Whether the record was taken over or last written in a quorum-committed epoch.
     pub(super) quorum_committed: bool,
-    /// Joined and left rooms whose acknowledgement waits for a write, and which change it is.
+    /// Joins and leaves that are acknowledged once the given record version is committed.
     pub(super) pending_acks: Vec<(u64, Room, Option<Position>)>,
 }
 
-/// What an answer is for.
+/// Purpose of a pending request, which decides how its response is handled.
 #[derive(Debug)]
 pub(super) enum RequestPurpose {
     Take(u64, SlotNo, Bytes),
     Write(u64, u64),
     Read(u64, SlotNo),
-    /// Nobody waits for it.
+    /// The response is discarded.
     Ignore,
 }
 
@@ -99,7 +101,7 @@ impl World {
         }
     }
 
-    /// A client connects.
+    /// Connects a client to a host, and takes over its record if it has a pid.
     pub(super) fn connect(&mut self, client: usize, host: usize) -> CheckResult {
         let offset = self.clients[client].reconnect_offset(&mut self.rng);
         self.trace(|| format!("client{client} comes to host{host} with {offset:?}"));
@@ -136,7 +138,7 @@ impl World {
         self.schedule_actions(host)
     }
 
-    /// A new pid.
+    /// Gives the socket a new pid and writes its first record.
     pub(super) fn start_new_session(&mut self, host: usize, conn: u64) {
         self.next_id += 1;
         let (pid, record_owner) = (
@@ -168,7 +170,7 @@ impl World {
         }
     }
 
-    /// The last socket that leaves a room ends its feed.
+    /// Ends a room's feed if no socket is in the room any more.
     pub(super) fn leave_room(&mut self, host: usize, slot: SlotNo, room: &Room) {
         let now = self.now(host);
         if let Some(process) = &mut self.hosts[host].process
@@ -190,7 +192,7 @@ impl World {
         }
     }
 
-    /// Writes the record as it is; one write at a time.
+    /// Writes the socket's current record, with at most one write in flight.
     pub(super) fn write_record(&mut self, host: usize, conn: u64) {
         let Some(socket) = self.socket(host, conn) else {
             return;
@@ -310,8 +312,8 @@ impl World {
         Ok(())
     }
 
-    /// If it still has its client, that has not been elsewhere since: what it was told it is in was
-    /// lost with a branch.
+    /// Handles the loss of a socket's record. If the client is still connected here, it has not
+    /// been elsewhere, so its confirmed rooms were lost with a branch.
     fn on_record_lost(&mut self, host: usize, conn: u64) {
         if let Some(client) = self.client_of(host, conn) {
             client.is_forked = client.pending_requests == 0;
@@ -319,8 +321,8 @@ impl World {
         self.invalidate_offset(host, conn);
     }
 
-    /// A feed does not go on. If its record was not kept, that may be lost, too, and it is not
-    /// waited for what comes of it.
+    /// Closes a socket whose feed was interrupted. If its record was not quorum-committed, that may
+    /// be lost too; the socket does not wait to find out.
     pub(super) fn interrupt_socket(&mut self, host: usize, conn: u64) {
         let quorum_committed = self.socket(host, conn).is_none_or(|it| it.quorum_committed);
         if let Some(client) = self.client_of(host, conn).filter(|_| !quorum_committed) {
@@ -330,10 +332,11 @@ impl World {
         self.close(host, conn);
     }
 
-    /// If what was written last was not kept, the record may be found on another branch as it was
-    /// before, by which time nobody may be left who knows better: so what the client presents must
-    /// be worth nothing. It takes any string for an offset; this one is new, as a stale one would
-    /// be ignored.
+    /// Invalidates the client's offset if the record's last write was not quorum-committed.
+    ///
+    /// The record may reappear on another branch in an older state, when no node knows better any
+    /// more. The client accepts any string as its offset; a new one is used because a stale one
+    /// would be ignored.
     fn invalidate_offset(&mut self, host: usize, conn: u64) {
         let Some(socket) = self.socket(host, conn) else {
             return;
@@ -347,7 +350,7 @@ impl World {
         }
     }
 
-    /// The client of a socket that is connected there.
+    /// Returns a socket's client if it is still connected to that socket.
     fn client_of(&mut self, host: usize, conn: u64) -> Option<&mut Client> {
         let here = Some((host, self.hosts[host].boot, conn));
         let client = self.socket(host, conn)?.client;
@@ -387,7 +390,8 @@ impl World {
 }
 
 impl Socket {
-    /// What names each membership goes with the record: places in it change.
+    /// Stores each room's join position in the record's data, since the record's own positions
+    /// change on renewal.
     pub(super) fn encode_join_positions(&mut self) {
         let rooms = self.record.rooms.keys();
         let named = rooms.filter_map(|room| Some((room, self.members.get(room)?.start?)));
@@ -399,7 +403,7 @@ impl Socket {
     }
 }
 
-/// What names the memberships of a record.
+/// Returns the join positions stored in a record's data.
 pub(super) fn decode_join_positions(record: &RecoveryRecord) -> BTreeMap<Room, Position> {
     let text = String::from_utf8_lossy(&record.data);
     let name = |line: &str| {
@@ -414,7 +418,7 @@ pub(super) fn decode_join_positions(record: &RecoveryRecord) -> BTreeMap<Room, P
 }
 
 impl Process {
-    /// Live sockets, by pid.
+    /// Returns the pid and connection number of each live socket.
     pub(super) fn live_sockets(&self) -> impl Iterator<Item = (&Bytes, u64)> {
         let live_sockets = self
             .sockets

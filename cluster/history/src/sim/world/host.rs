@@ -1,4 +1,4 @@
-//! One host: its disk, the process on it, and what its edge does.
+//! A simulated host: its disk, its process, and the process's inputs (ticks, gossip, messages).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::slots::{
 
 const TICK_INTERVAL_MS: u64 = 100;
 
-/// A backend's emit, which it repeats until it knows.
+/// A backend's emit, which it retries until it knows the outcome.
 #[derive(Clone, Debug)]
 pub(super) struct Emit {
     pub(super) slot: SlotNo,
@@ -27,25 +27,25 @@ pub(super) struct Emit {
 pub(super) struct Host {
     pub(super) id: NodeId,
     pub(super) disk: SimDisk,
-    /// Starts so far, processes and machines.
+    /// Number of the current or latest boot.
     pub(super) boot: u64,
-    /// The boot before this one with the same disk.
+    /// The previous boot that used the same disk.
     pub(super) previous_boot: Option<u64>,
     pub(super) process: Option<Process>,
-    /// The size that it is configured with.
+    /// The configured cluster size.
     pub(super) cluster_size: usize,
-    /// The wall clock is off by this.
+    /// Error of the host's wall clock.
     pub(super) clock_offset_ms: u64,
-    /// The machine lost power since the disk was last known to be whole.
+    /// Whether the machine has lost power since its last start.
     pub(super) is_unclean: bool,
     pub(super) is_draining: bool,
-    /// It will not come back.
+    /// Whether the host has left permanently.
     pub(super) is_gone: bool,
-    /// Whether it will be gone after its hand-over, however that ends.
+    /// Whether the host stays away after its handover, however that ends.
     pub(super) never_returns: bool,
-    /// Whether it was added to a running cluster.
+    /// Whether the host was added to a running cluster.
     pub(super) is_joiner: bool,
-    /// Whether it is such a host and has not met its cluster yet.
+    /// Whether the host was added to a running cluster and has not met it yet.
     pub(super) awaits_first_contact: bool,
 }
 
@@ -53,31 +53,31 @@ pub(super) struct Process {
     pub(super) boot: u64,
     pub(super) core: Slots,
     pub(super) started_at_ms: u64,
-    /// What it gossips.
+    /// Ownership claims that the process gossips.
     pub(super) claims: BTreeMap<SlotNo, OwnershipClaim>,
-    /// Whom it wrongly takes for dead now, until when.
+    /// Hosts that the process wrongly considers dead, and until when.
     pub(super) suspected_until_ms: BTreeMap<usize, u64>,
     pub(super) emits: BTreeMap<u64, Emit>,
     pub(super) last_id: u64,
-    /// Connections of clients, by number.
+    /// Client sockets by connection number.
     pub(super) sockets: BTreeMap<u64, Socket>,
-    /// Which connection joined which room.
+    /// Connection and room of each pending join, by request id.
     pub(super) joins: BTreeMap<u64, (u64, Room)>,
-    /// What its requests are for.
+    /// Purpose of each pending request, by request id.
     pub(super) request_purposes: BTreeMap<u64, RequestPurpose>,
-    /// It was told something, and has not done what follows.
+    /// Whether the process has handled inputs whose actions are not executed yet.
     pub(super) has_pending_turn: bool,
-    /// The latest epoch of each log.
+    /// The latest epoch of each slot's log.
     pub(super) latest_epochs: Vec<Option<EpochId>>,
-    /// The highest epoch sealed for, as others were told.
+    /// The highest promise observed for each slot.
     pub(super) promised: Vec<EpochId>,
     pub(super) clone_detector: CloneDetector,
     pub(super) identities: Identities,
     /// The host of each live peer.
     pub(super) routes: BTreeMap<NodeId, usize>,
-    /// Set when it is to take a new identity.
+    /// Set when the process must take a new identity.
     pub(super) pending_reset: Option<ResetCause>,
-    /// The deadline of its hand-over, once it drains.
+    /// Deadline of the handover, once the process is draining.
     pub(super) handover_deadline_ms: Option<u64>,
 }
 
@@ -107,7 +107,7 @@ impl World {
         self.stats.starts += 1;
         let (settings, seed, now) = (self.settings(host), self.rng.next(), self.now(host));
         let rules = self.rules;
-        // With clones, boots of different hosts are compared.
+        // Boot numbers must increase across hosts, because clone detection compares them.
         let latest = self.hosts.iter().map(|it| it.boot).max();
         let latest = latest.filter(|_| self.rates.is_elastic);
         let it = &mut self.hosts[host];
@@ -121,7 +121,7 @@ impl World {
         core.load_membership(it.disk.membership.clone());
         core.tick(now);
         if unclean {
-            // That the newest part may be missing is noted before anything else.
+            // Persist the suspect flags before anything else, as the driver does.
             for action in core.take_actions() {
                 if let Action::StoreLog { slot, writes, .. } = action {
                     it.disk.write(slot, writes);
@@ -166,7 +166,7 @@ impl World {
             .as_ref()
             .map_or(self.now_ms, |it| it.started_at_ms);
         ClockReading {
-            // A process's own clock begins with it.
+            // The monotonic clock starts with the process.
             monotonic_ms: self.now_ms - started_at_ms,
             wall_ms: self.now_ms + it.clock_offset_ms,
         }
@@ -192,7 +192,7 @@ impl World {
         if let Some(core) = self.core(host) {
             core.tick(now);
         }
-        // A process may be late.
+        // A process may stall.
         let late = if self.rng.percent(self.rates.stall_percent) && !self.faults_stopped {
             self.rng.below(2500)
         } else {
@@ -212,7 +212,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether one host takes another for alive.
+    /// Returns whether one host considers another alive.
     pub(super) fn sees_alive(&self, host: usize, other: usize) -> bool {
         let Some(process) = &self.hosts[host].process else {
             return false;
@@ -251,7 +251,7 @@ impl World {
             }
             view.alive.insert(it.id);
             view.boots.insert(it.id, it.boot);
-            // Every fourth is of an earlier version.
+            // Every fourth node runs an earlier version.
             if !it.id.0.is_multiple_of(4) {
                 view.early_notify_peers.insert(it.id);
             }
@@ -285,7 +285,7 @@ impl World {
         process.is_some_and(|process| process.identities.is_contested)
     }
 
-    /// The host that a message for a node is sent to, if any.
+    /// Returns the host to which a message for a node is sent, if any.
     pub(super) fn route(&self, host: usize, to: NodeId) -> Option<usize> {
         if !self.rates.is_elastic {
             return Some((to.0 - 1) as usize);

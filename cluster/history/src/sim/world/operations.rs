@@ -1,4 +1,4 @@
-//! Random acts of backends and operators, and random failures.
+//! Random backend emits, operator actions and fault injection.
 
 use bytes::Bytes;
 
@@ -6,7 +6,7 @@ use super::host::{Emit, Host};
 use super::{CheckResult, Event, FaultProfile, World};
 use crate::slots::{Room, Rule, SlotNo};
 
-/// Rooms of the first slot and of the second.
+/// Room names, each with its slot.
 pub(super) const ROOMS: [(&str, SlotNo); 5] =
     [("a:0", 0), ("b:0", 0), ("c:0", 0), ("a:1", 1), ("b:1", 1)];
 
@@ -20,7 +20,8 @@ impl World {
             return Ok(());
         }
         let host = self.rng.below(self.hosts.len() as u64) as usize;
-        // What drains is one copy less: the only thing that may happen next is that it goes.
+        // A draining node already counts as one fault, so its departure is the only change allowed
+        // next.
         let draining = (0..self.hosts.len()).find(|it| self.hosts[*it].is_draining);
         let single_fault = self.profile == FaultProfile::SingleFault;
         match self.rng.below(1000) {
@@ -58,7 +59,7 @@ impl World {
             id,
         };
         if self.rng.percent(10) {
-            // The backend will not believe the answer.
+            // The backend retries this emit whatever the response.
             self.unresolved_emits.push(emit.clone());
         }
         self.emit(host, emit)
@@ -81,7 +82,7 @@ impl World {
         Ok(())
     }
 
-    /// Cuts the ways between two halves, in both directions.
+    /// Splits the hosts into two random groups and blocks all links between them.
     fn partition_randomly(&mut self) {
         let duration_ms = 300 + self.rng.below(self.rates.link_outage_ms);
         let sides: Vec<bool> = self.hosts.iter().map(|_| self.rng.percent(50)).collect();
@@ -96,7 +97,7 @@ impl World {
         }
     }
 
-    /// Cuts the ways between a host and another, or all others, in one direction or both.
+    /// Blocks the links between a host and one or all other hosts, in one or both directions.
     fn block_random_link(&mut self) {
         if self.rates.partition_percent > 0 && self.rng.percent(self.rates.partition_percent) {
             return self.partition_randomly();
@@ -143,7 +144,7 @@ impl World {
 
     fn cut_power(&mut self, host: usize) {
         self.power_off(host);
-        // Now and then of several at once.
+        // Sometimes several hosts lose power at once.
         if self.profile != FaultProfile::SingleFault && self.rng.percent(15) {
             for other in 0..self.hosts.len() {
                 if self.rng.percent(70) {
@@ -166,7 +167,7 @@ impl World {
         }
     }
 
-    /// Drains, and stops cleanly after a while.
+    /// Starts draining a host, or stops it cleanly if it is already draining.
     fn drain(&mut self, host: usize) -> CheckResult {
         if self.hosts[host].process.is_none() {
             return Ok(());
@@ -193,7 +194,7 @@ impl World {
         }
     }
 
-    /// A new node joins, when all is well.
+    /// Adds a node if the cluster is healthy.
     pub(super) fn grow(&mut self) -> CheckResult {
         let count = self.hosts.iter().filter(|host| !host.is_gone).count();
         let draining = self.hosts.iter().any(|host| host.is_draining);
@@ -201,7 +202,7 @@ impl World {
             return Ok(());
         }
         if !self.rules.is_enabled(Rule::ReopenOnGrowth) {
-            // Nothing says that it is too early for the next.
+            // Without this rule, nothing delays the next addition.
             self.schedule(400, Event::AddHost);
         }
         self.stats.hosts_added += 1;
@@ -211,7 +212,7 @@ impl World {
         self.start(host)
     }
 
-    /// A node leaves for good, when all is well and it holds nothing.
+    /// Permanently removes a node if the cluster is healthy and the node holds no slots.
     fn shrink(&mut self, host: usize) -> CheckResult {
         let count = self.hosts.iter().filter(|host| !host.is_gone).count();
         let it = &self.hosts[host];

@@ -1,4 +1,4 @@
-//! Recovery of simulated clients, from a record to what was missed.
+//! Recovery of simulated clients, from the takeover of a record to the replay of missed events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ impl World {
         let record_owner = self.home(host, conn);
         let Some(socket) = self.socket(host, conn) else {
             if let SlotResponse::RecordTaken { .. } = response {
-                // Its client has gone meanwhile.
+                // The client has disconnected meanwhile.
                 self.send_request(
                     host,
                     slot,
@@ -97,7 +97,7 @@ impl World {
             RecoveryStep::RetryLater => self.close(host, conn),
             RecoveryStep::Unrecoverable => {
                 self.stats.recoveries_rejected += 1;
-                // The record is of no use to anybody.
+                // The record is useless now.
                 let record_owner = self.home(host, conn);
                 if let Some(socket) = self.socket(host, conn) {
                     let (slot, pid) = (socket.record_slot, socket.pid.clone());
@@ -127,7 +127,7 @@ impl World {
                 let (SocketPhase::Recovering(recovery), Some(Some(up_to))) =
                     (&mut socket.phase, feed_positions.first())
                 else {
-                    // Cut meanwhile.
+                    // The feed was interrupted meanwhile.
                     self.close(host, conn);
                     return Ok(());
                 };
@@ -158,7 +158,7 @@ impl World {
         Ok(())
     }
 
-    /// CONNECT, what was missed, what was held.
+    /// Sends CONNECT, then the missed events, then the buffered live events.
     fn finish_recovery(
         &mut self,
         host: usize,
@@ -191,7 +191,7 @@ impl World {
             let members = socket.into_iter().flat_map(|socket| &socket.members);
             let mut of_room = members.filter(|(room, _)| entry.is_in_room(room));
             if of_room.any(|(_, member)| member.delivered_up_to >= entry.position) {
-                // It is for nobody else to filter.
+                // Recovery itself must filter out events that the client already has.
                 return Err(format!(
                     "5: {entry:?} is replayed, and is not after its place"
                 ));

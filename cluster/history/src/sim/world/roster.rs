@@ -7,8 +7,8 @@ use super::{CheckResult, SLOT_COUNT, World};
 use crate::slots::{AgreedRoster, NodeId, Position, SlotNo};
 
 impl World {
-    /// 12: a version has one roster, which differs from its predecessor by at most one voter, and
-    /// no removal goes below the configured size.
+    /// Invariant 12: each version has one roster, which differs from its predecessor by at most one
+    /// voter, and no removal goes below the configured size.
     pub(super) fn check_roster(&mut self, roster: &AgreedRoster) -> CheckResult {
         let version = roster.id.version;
         if let Some(known) = self.rosters.get(&version) {
@@ -36,7 +36,8 @@ impl World {
         (0..SLOT_COUNT as SlotNo).try_for_each(|slot| self.check_assignment_known(slot))
     }
 
-    /// 13: every majority of the latest roster has a voter that has stored the latest kept reign.
+    /// Invariant 13: every majority of the latest roster includes a voter that has stored the
+    /// latest quorum-committed assignment.
     pub(super) fn check_assignment_known(&self, slot: SlotNo) -> CheckResult {
         let assignment = self.oracles[usize::from(slot)].latest_assignment();
         let (Some((epoch, _)), Some(roster)) = (assignment, self.rosters.values().next_back())
@@ -56,7 +57,8 @@ impl World {
         }
     }
 
-    /// 14: all nodes are voters of the same roster, and no node that is gone counts without need.
+    /// Invariant 14: all nodes are voters of the same roster, and no departed node is still a voter
+    /// unnecessarily.
     pub(super) fn check_roster_settled(&self) -> CheckResult {
         let ids: BTreeSet<NodeId> = self.present_hosts().map(|host| host.id).collect();
         if self.has_clone() {
@@ -78,10 +80,11 @@ impl World {
         Ok(())
     }
 
-    /// 11: an event that was answered `kept: false` is on the branch that goes on, or every client
-    /// that was in its room when it was written has been told `false` since.
+    /// Invariant 11: an event that was acknowledged without a quorum is on the surviving branch, or
+    /// every client that was in its room at the time has since been sent `recovered: false`.
     ///
-    /// Invariant 6 cannot see such a loss, as it compares clients with the surviving branch only.
+    /// Invariant 6 cannot detect such a loss, as it compares clients with the surviving branch
+    /// only.
     pub(super) fn check_losses_reported(&self) -> CheckResult {
         for (Emit { slot, room, id }, position) in &self.emits_without_quorum {
             let oracle = &self.oracles[usize::from(*slot)];
@@ -89,7 +92,8 @@ impl World {
             let written_ms = oracle
                 .entry_at(*position)
                 .map_or(0, |written| written.at_ms);
-            // Nobody can report what the only node that knew of it has lost.
+            // A loss cannot be reported if the only node that knew of the event has lost its
+            // writes.
             let lost_ms = oracle
                 .opener(position.epoch)
                 .and_then(|it| self.lost_writes_at_ms.get(&it));

@@ -1,4 +1,5 @@
-//! Tools for scripted runs: each step is told, and only delays are random.
+//! Building blocks for scripted scenarios, in which every step is explicit and only delays are
+//! random.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +11,14 @@ use super::{CheckResult, Client, Event, FaultProfile, FaultRates, World};
 use crate::slots::{Rules, SlotMessage};
 use tidings_bounds::sim::SimRng;
 
-/// The slot and the room that courses are about.
+/// The slot and the room that scenarios use.
 const SLOT: u8 = 0;
 const ROOM: &str = "a:0";
 
-/// To which hosts, and what.
+/// Selects messages by receiving host and by content.
 type MessageFilter = (BTreeSet<usize>, fn(&SlotMessage) -> bool);
 
-/// Messages that do not arrive until they are let go, and those that will arrive twice.
+/// Holds messages back until they are released, and captures messages for a second delivery.
 #[derive(Default)]
 pub(super) struct MessageInterceptor {
     hold_filter: Option<MessageFilter>,
@@ -27,7 +28,7 @@ pub(super) struct MessageInterceptor {
 }
 
 impl MessageInterceptor {
-    /// Whether a message that is on its way is held up.
+    /// Applies the filters to an event. Returns whether it is a message that is now held back.
     pub(super) fn intercept(&mut self, event: &Event) -> bool {
         let Event::MessageArrives {
             link: (_, to),
@@ -55,9 +56,10 @@ fn host_indexes(ids: &[usize]) -> BTreeSet<usize> {
     ids.iter().map(|id| id - 1).collect()
 }
 
-/// Hosts are named by their ids here: 1, 3, 2, 4, 5 is the order in which they are to hold the slot.
+/// Scenario steps. Hosts are identified by node id; their placement order for the slot is 1, 3, 2,
+/// 4, 5.
 impl World {
-    /// So many hosts, of which some are started.
+    /// Creates a world of `hosts` hosts and starts those in `started`.
     pub(in crate::sim) fn scenario(
         seed: u64,
         hosts: usize,
@@ -67,7 +69,8 @@ impl World {
         Self::scripted(seed, FaultRates::fault_free(hosts), started, rules)
     }
 
-    /// So many hosts with automatic membership and this configured size, once all are voters.
+    /// Creates a world with automatic membership and the configured `size`, and runs it until all
+    /// `hosts` are voters.
     pub(in crate::sim) fn elastic_scenario(
         seed: u64,
         hosts: usize,
@@ -113,7 +116,7 @@ impl World {
         self.run_until(until_ms)
     }
 
-    /// Goes on until the slots that run are opened by somebody, and kept.
+    /// Runs until every slot has an owner with a quorum-committed epoch.
     pub(in crate::sim) fn run_until_healthy(&mut self) -> CheckResult {
         for _ in 0..200 {
             self.run_for(50)?;
@@ -124,7 +127,7 @@ impl World {
         Err(format!("a course is not well: {:?}", self.check_healthy()))
     }
 
-    /// Goes on until a host owns the slot, and these hold it.
+    /// Runs until host `id` owns the slot with the replica set `by`.
     pub(in crate::sim) fn run_until_open(&mut self, id: usize, by: &[u64]) -> CheckResult {
         for _ in 0..1000 {
             if let Some(peek) = self.core(id - 1).map(|core| core.snapshot(SLOT)) {
@@ -138,12 +141,12 @@ impl World {
         Err(format!("host {id} does not own the slot with {by:?}"))
     }
 
-    /// An event that is known by a name.
+    /// Emits an event with the id `name` at a host.
     pub(in crate::sim) fn emit_named(&mut self, id: usize, name: &'static str) -> CheckResult {
         self.emit_named_in(ROOM, id, name)
     }
 
-    /// The same in another room.
+    /// Emits an event with the id `name` to the given room.
     pub(in crate::sim) fn emit_named_in(
         &mut self,
         room_name: &'static str,
@@ -158,7 +161,7 @@ impl World {
         self.emit(id - 1, emit)
     }
 
-    /// An event with a name of its own.
+    /// Emits an event with a generated id.
     pub(in crate::sim) fn emit_numbered(&mut self, id: usize) -> CheckResult {
         self.next_id += 1;
         let emit = Emit {
@@ -169,13 +172,13 @@ impl World {
         self.emit(id - 1, emit)
     }
 
-    /// Checks what holds after one failure at a time: every kept event can be read.
+    /// Checks the guarantee for single faults: every quorum-committed event is readable.
     pub(in crate::sim) fn check_nothing_lost(&mut self) -> CheckResult {
         self.profile = FaultProfile::SingleFault;
         self.check_committed_readable()
     }
 
-    /// What is on the disk of a host stays there, whatever happens next.
+    /// Makes all of a host's log writes durable, so that no later fault can lose them.
     pub(in crate::sim) fn persist_disk(&mut self, id: usize) {
         let disk = &mut self.hosts[id - 1].disk;
         disk.flush_all();
@@ -187,7 +190,7 @@ impl World {
         self.hosts[id - 1].disk.kill(&mut self.rng);
     }
 
-    /// Power is lost, and with it what the disk had not written through.
+    /// Cuts a host's power, which loses everything that is not durable.
     pub(in crate::sim) fn power_off_node(&mut self, id: usize) {
         self.end_process(id - 1);
         self.hosts[id - 1].disk.lose_unsynced();
@@ -198,7 +201,7 @@ impl World {
         self.start(id - 1)
     }
 
-    /// Lets a host start to open the slot, whether or not it is its turn.
+    /// Makes a host start opening the slot, whatever its place in the placement order.
     pub(in crate::sim) fn open_now(&mut self, id: usize) -> CheckResult {
         if let Some(core) = self.core(id - 1) {
             core.open_now(SLOT);
@@ -222,7 +225,7 @@ impl World {
         self.clone_host(id - 1)
     }
 
-    /// Restarts all hosts with another time after which dead voters are removed.
+    /// Restarts all hosts with a new timeout for removing dead voters.
     pub(in crate::sim) fn set_remove_after(&mut self, ms: u64) -> CheckResult {
         self.rates.remove_after_ms = ms;
         for host in 0..self.hosts.len() {
@@ -233,24 +236,24 @@ impl World {
         self.run_until_healthy()
     }
 
-    /// The voters of the latest roster.
+    /// Returns the voters of the latest roster.
     pub(in crate::sim) fn voters(&self) -> Vec<u64> {
         let latest = self.rosters.values().next_back();
         let voters = latest.into_iter().flat_map(|roster| &roster.voters);
         voters.map(|id| id.0).collect()
     }
 
-    /// So many writes of a hundred take long, on all disks.
+    /// Makes a percentage of the writes on all disks slow.
     pub(in crate::sim) fn slow_disks(&mut self, percent: u64) {
         self.rates.slow_disk_percent = percent;
     }
 
-    /// Each message takes up to so long.
+    /// Sets the maximum delay of a message.
     pub(in crate::sim) fn slow_links(&mut self, delay_ms: u64) {
         self.delay_ms = delay_ms;
     }
 
-    /// The disk of a host does not write anything through.
+    /// Stops a host's fsyncs from completing.
     pub(in crate::sim) fn stall_disk(&mut self, id: usize) {
         self.stalled_disks.insert(id - 1);
     }
@@ -259,7 +262,7 @@ impl World {
         self.stalled_disks.clear();
     }
 
-    /// One more node.
+    /// Adds a node. Fails if the cluster is not healthy.
     pub(in crate::sim) fn add_node(&mut self) -> CheckResult {
         let hosts = self.hosts.len();
         self.grow()?;
@@ -269,7 +272,7 @@ impl World {
         Ok(())
     }
 
-    /// Nothing passes between some and the others; nor, one way, from one to another.
+    /// Blocks all links between the given hosts and the others.
     pub(in crate::sim) fn partition(&mut self, ids: &[usize]) {
         let is_in = |host: usize| ids.contains(&(host + 1));
         for from in 0..self.hosts.len() {
@@ -289,7 +292,7 @@ impl World {
         self.blocked_links.clear();
     }
 
-    /// Messages to some hosts are held up.
+    /// Holds back matching messages to the given hosts.
     pub(in crate::sim) fn hold_messages(
         &mut self,
         ids: &[usize],
@@ -298,7 +301,7 @@ impl World {
         self.interceptor.hold_filter = Some((host_indexes(ids), filter));
     }
 
-    /// Goes on until so many are held up.
+    /// Runs until at least `count` messages are held.
     pub(in crate::sim) fn run_until_held(&mut self, count: usize) -> CheckResult {
         for _ in 0..1000 {
             if self.interceptor.held.len() >= count {
@@ -312,7 +315,7 @@ impl World {
         ))
     }
 
-    /// Goes on until something that a host sent is held up.
+    /// Runs until a message from host `id` is held.
     pub(in crate::sim) fn run_until_held_from(&mut self, id: usize) -> CheckResult {
         let predicate =
             |event: &Event| matches!(event, Event::MessageArrives { link, .. } if link.0 + 1 == id);
@@ -325,7 +328,7 @@ impl World {
         Err(format!("nothing that host {id} sent is held up"))
     }
 
-    /// What was held up on its way from one host to another arrives.
+    /// Delivers the held messages of one link, and stops holding new ones.
     pub(in crate::sim) fn release_held(&mut self, from: usize, to: usize) {
         let held = std::mem::take(&mut self.interceptor.held);
         let link = (from - 1, to - 1);
@@ -336,12 +339,12 @@ impl World {
         now.into_iter().for_each(|event| self.schedule(1, event));
     }
 
-    /// What was held up is lost, and nothing more is held up.
+    /// Discards the held messages, and stops holding new ones.
     pub(in crate::sim) fn drop_held(&mut self) {
         (self.interceptor.hold_filter, self.interceptor.held) = (None, Vec::new());
     }
 
-    /// What arrives at some hosts will arrive once more.
+    /// Captures matching messages to the given hosts for `replay_duplicates`.
     pub(in crate::sim) fn capture_duplicates(
         &mut self,
         ids: &[usize],
@@ -350,7 +353,7 @@ impl World {
         self.interceptor.duplicate_filter = Some((host_indexes(ids), filter));
     }
 
-    /// It does, in order.
+    /// Delivers the captured messages a second time, in order.
     pub(in crate::sim) fn replay_duplicates(&mut self) {
         self.interceptor.duplicate_filter = None;
         for event in std::mem::take(&mut self.interceptor.duplicates) {
@@ -358,7 +361,7 @@ impl World {
         }
     }
 
-    /// A host does not hear gossip; or does again.
+    /// Blocks gossip for a host, or unblocks it for all hosts.
     pub(in crate::sim) fn set_gossip_blocked(&mut self, id: usize, is_blocked: bool) {
         if is_blocked {
             self.gossip_blocked.insert(id - 1);
@@ -367,7 +370,7 @@ impl World {
         }
     }
 
-    /// The first client comes to a host, and joins the room.
+    /// Connects client 0 to a host and joins the scenario's room.
     pub(in crate::sim) fn connect_and_join(&mut self, id: usize) -> CheckResult {
         self.connect_client(0, id)?;
         self.toggle_room(0, ROOM)?;
@@ -375,7 +378,7 @@ impl World {
         self.drain_client_inboxes()
     }
 
-    /// A client comes to a host, with what it has.
+    /// Connects a client to a host, with its current pid and offset.
     pub(in crate::sim) fn connect_client(&mut self, client: usize, id: usize) -> CheckResult {
         while self.clients.len() <= client {
             self.clients.push(Client::default());
@@ -391,12 +394,12 @@ impl World {
         Err(format!("client {client} is not connected"))
     }
 
-    /// A client joins a room, or leaves it.
+    /// Makes a client join a room, or leave it if it is a member.
     pub(in crate::sim) fn toggle_room(&mut self, client: usize, name: &'static str) -> CheckResult {
         self.change_rooms(client, &room(name), SLOT)
     }
 
-    /// A client's connection breaks, and its node knows.
+    /// Breaks a client's connection. Its node notices immediately.
     pub(in crate::sim) fn disconnect_client(&mut self, client: usize) -> CheckResult {
         let Some((host, boot, conn)) = self.clients[client].connection else {
             return Ok(());
@@ -405,7 +408,7 @@ impl World {
         self.detect_disconnect(host, boot, conn)
     }
 
-    /// Goes on until the node of a client has closed its connection.
+    /// Runs until a client's node has closed its connection.
     pub(in crate::sim) fn run_until_disconnected(&mut self, client: usize) -> CheckResult {
         for _ in 0..1000 {
             self.drain_client_inboxes()?;
@@ -417,7 +420,7 @@ impl World {
         Err(format!("client {client} is still connected"))
     }
 
-    /// The clients take all that has come.
+    /// Lets every client process all frames that it has received.
     pub(in crate::sim) fn drain_client_inboxes(&mut self) -> CheckResult {
         for client in &mut self.clients {
             while client.process_next_frame(&self.oracles)? {}
@@ -425,7 +428,7 @@ impl World {
         Ok(())
     }
 
-    /// All is well in the end, and an event is on the branch that goes on.
+    /// Checks that the cluster converges and that the named events are on the surviving branch.
     pub(in crate::sim) fn converge_and_expect(&mut self, names: &[&'static str]) -> CheckResult {
         for client in 0..self.clients.len() {
             self.schedule(0, Event::ClientStep(client));

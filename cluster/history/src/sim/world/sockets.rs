@@ -1,4 +1,4 @@
-//! Simulated sockets: what they get, and how they end.
+//! Simulated sockets: event delivery, room changes and closing.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ impl World {
         member.map_or(0, |member| member.slot)
     }
 
-    /// Entries for all local sockets.
+    /// Delivers entries to a host's live sockets, and buffers them for recovering ones.
     pub(super) fn deliver(
         &mut self,
         host: usize,
@@ -37,7 +37,8 @@ impl World {
                 if matches!(socket.phase, SocketPhase::Live) {
                     self.send_event(host, conn, slot, entry);
                 } else if socket.members.keys().any(|room| entry.is_in_room(room)) {
-                    // Not what came before it joined: the feed may have been another since.
+                    // Buffer only entries that arrive after the join, as earlier ones may be from
+                    // another feed.
                     socket.buffered.push((slot, Arc::clone(entry)));
                 }
             }
@@ -45,7 +46,7 @@ impl World {
         Ok(())
     }
 
-    /// An entry on its way to one client, if it is for it and new.
+    /// Sends an entry to a socket's client if it is in the room and does not have the entry yet.
     pub(super) fn send_event(&mut self, host: usize, conn: u64, slot: SlotNo, entry: &Entry) {
         let EntryBody::Event { room, .. } = &entry.body else {
             return;
@@ -63,7 +64,7 @@ impl World {
             return;
         };
         member.delivered_up_to = entry.position;
-        // Not the later of both: what it says of a slot may be of another branch.
+        // Overwrite instead of taking the maximum: the old position may be on another branch.
         socket.cursor.insert(slot, entry.position);
         let written = socket.last_write.unwrap_or_default();
         let frame = Frame::Event {
@@ -89,7 +90,7 @@ impl World {
         }
     }
 
-    /// What follows in a room cannot be proved.
+    /// Closes all sockets in a room whose feed was interrupted.
     pub(super) fn interrupt_room(&mut self, host: usize, room: &Room) {
         let process = self.hosts[host].process.as_ref();
         let sockets = process.map(|it| it.sockets.iter());
@@ -108,14 +109,14 @@ impl World {
         }
     }
 
-    /// Homes put their records again.
+    /// Rewrites the records that are stored in a slot with a new epoch.
     pub(super) fn on_epoch_changed(&mut self, host: usize, slot: SlotNo) {
         if !self.rules.is_enabled(Rule::RewriteRecords) {
             return;
         }
         let process = self.hosts[host].process.as_ref();
         let sockets = process.map(|it| it.sockets.iter()).into_iter().flatten();
-        // What is being written may go to an owner of before: it is written again then.
+        // A write in flight may go to the previous owner, so it is repeated too.
         let of_slot = sockets.filter(|(_, it)| it.record_slot == slot);
         let live = of_slot.filter(|(_, it)| it.is_writing || matches!(it.phase, SocketPhase::Live));
         let conns: Vec<u64> = live.map(|(conn, _)| *conn).collect();
@@ -124,7 +125,7 @@ impl World {
             .for_each(|conn| self.write_record(host, conn));
     }
 
-    /// Homes put records again that have rooms of this slot.
+    /// Rewrites the records that have a room in this slot.
     pub(super) fn renew_records(&mut self, host: usize, slot: SlotNo) {
         let process = self.hosts[host].process.as_ref();
         let sockets = process.map(|it| it.sockets.iter()).into_iter().flatten();
@@ -137,7 +138,8 @@ impl World {
             .for_each(|conn| self.write_record(host, conn));
     }
 
-    /// The one place where a socket ends. The client notices at once if it is still there.
+    /// Closes a socket; every socket ends here. A client that is still connected notices
+    /// immediately.
     pub(super) fn close(&mut self, host: usize, conn: u64) {
         self.leave_all(host, conn);
         let (record_owner, boot) = (self.home(host, conn), self.hosts[host].boot);
@@ -158,7 +160,7 @@ impl World {
         }
     }
 
-    /// A client joins a room or leaves it.
+    /// Makes a client join a room, or leave it if it is a member.
     pub(super) fn change_rooms(&mut self, client: usize, room: &Room, slot: SlotNo) -> CheckResult {
         let Some((host, boot, conn)) = self.clients[client].connection else {
             return Ok(());
@@ -170,7 +172,7 @@ impl World {
             return Ok(());
         };
         match socket.members.get_mut(room) {
-            // Under way.
+            // A change of this room is already in flight.
             Some(
                 RoomMembership { start: None, .. }
                 | RoomMembership {

@@ -1,4 +1,4 @@
-//! Counts of what happened, over all runs.
+//! Counters of simulated events, summed over all runs.
 
 use tidings_bounds::sim_stats;
 
@@ -8,7 +8,7 @@ sim_stats! { pub(in crate::sim), more than 20:
     recovered replayed recoveries_rejected sockets_interrupted
 }
 
-/// Counts that only worlds with automatic membership have.
+/// Counters for worlds with automatic membership.
 pub(in crate::sim) mod elastic {
     use tidings_bounds::sim_stats;
 

@@ -1,4 +1,4 @@
-//! Adopting the log of another node, and adding older entries to one's own.
+//! Adopts another node's log, and merges backfilled entries into the local one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use super::trim::stub;
 use super::{LogSnapshot, LogWrite, SlotLog};
 
 impl SlotLog {
-    /// Becomes the log that a basis tells of; keeps what is the same in both.
+    /// Replaces the log with a snapshot, keeping the prefix that both have in common.
     pub(in super::super) fn adopt(
         &mut self,
         snapshot: LogSnapshot,
@@ -27,7 +27,7 @@ impl SlotLog {
             .older_range
             .and_then(|(low, high)| clip_range(low, high, same));
         (self.complete_above, self.older_range) = match own {
-            // All of it is here already.
+            // The local log already contains the whole snapshot.
             Some(own) if same >= snapshot.end_seq => (own.0, older_range),
             Some(own) if snapshot.payloads_above <= same => (own.0, older_range),
             Some(own) => (snapshot.payloads_above, Some(own)),
@@ -53,7 +53,8 @@ impl SlotLog {
         writes.push(LogWrite::CompleteAbove(self.complete_above));
     }
 
-    /// Nothing that was given out is known any more: the log goes on above every number used.
+    /// Discards all entries and records. The log continues after `end`, which must cover every
+    /// sequence number used so far.
     pub(in super::super) fn reset_history(&mut self, end: u64, writes: &mut Vec<LogWrite>) {
         self.truncate(0, writes);
         self.older_range = None;
@@ -68,7 +69,7 @@ impl SlotLog {
         ]);
     }
 
-    /// From where on everything is here up to a number.
+    /// Returns the lower bound of the complete range that reaches `up_to`, if there is one.
     pub(in super::super) fn complete_range(&self, up_to: u64) -> Option<u64> {
         let older_range = self.older_range.filter(|(_, high)| *high >= up_to);
         let complete_range = [Some((self.complete_above, self.end_seq)), older_range];
@@ -78,7 +79,8 @@ impl SlotLog {
             .map(|(low, _)| low)
     }
 
-    /// Takes older entries, which are complete in `(low, below]`.
+    /// Merges older entries that are complete in `(low, below]`. Returns false if that range does
+    /// not extend the log's complete range.
     pub(in super::super) fn apply_backfill(
         &mut self,
         low: u64,
@@ -106,7 +108,7 @@ impl SlotLog {
         true
     }
 
-    /// An entry as it may be kept: not whole where its room is trimmed.
+    /// Returns the entry, without its payload if it is at or below its room's trim watermark.
     pub(super) fn stub_if_trimmed(&self, entry: Arc<Entry>) -> Arc<Entry> {
         match &entry.body {
             EntryBody::Event { room, .. } if entry.position.seq <= self.trim_watermark(room) => {
@@ -131,7 +133,7 @@ impl SlotLog {
         }
     }
 
-    /// Writes only what differs.
+    /// Replaces the record table, and writes only the records that differ.
     fn replace_records(
         &mut self,
         records: BTreeMap<Pid, StoredRecord>,
@@ -174,7 +176,7 @@ impl SlotLog {
     }
 }
 
-/// What of a stretch is not above a number.
+/// Limits the range `(low, high]` to `max`. Returns `None` if nothing remains.
 fn clip_range(low: u64, high: u64, max: u64) -> Option<(u64, u64)> {
     (low < high.min(max)).then_some((low, high.min(max)))
 }

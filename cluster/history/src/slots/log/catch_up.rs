@@ -1,4 +1,4 @@
-//! The basis for another node: what it lacks of a log, piece by piece.
+//! Builds the snapshot, chunk by chunk, with which another node catches up with this log.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -8,45 +8,51 @@ use super::super::{Entry, EpochChain, Pid, Room, StoredRecord};
 use super::SlotLog;
 use super::trim::stub;
 
-/// What an epoch starts from: everything of a log but, perhaps, its older entries; or a piece of it.
+/// The log state from which an epoch starts, or one chunk of it. Older entries may lack their
+/// payloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSnapshot {
-    /// Its epochs.
+    /// Epochs of the log's branch.
     pub chain: EpochChain,
-    /// Where it ends.
+    /// Highest sequence number of the log.
     pub end_seq: u64,
-    /// `entries` are whole above this number, but for what `marks` say. Those below are without
-    /// what only a reader needs: their ids must be known at once.
+    /// Entries above this sequence number have their payloads, unless `watermarks` trims them. The
+    /// others are stubs, as only their ids are needed immediately.
     pub payloads_above: u64,
-    /// Entries, rising.
+    /// Entries in ascending order.
     pub entries: Vec<Arc<Entry>>,
-    /// Up to where rooms are trimmed.
+    /// Trim watermark of each room.
     pub watermarks: Vec<(Room, u64)>,
-    /// Records of connections.
+    /// Recovery records by pid.
     pub records: Vec<(Pid, StoredRecord)>,
 }
 
-/// Where the next piece of a basis begins.
+/// The point at which a chunked snapshot transfer continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotCursor {
-    /// See [`Basis::low`]: as it was for the pieces before.
+    /// The earlier chunks' value of [`LogSnapshot::payloads_above`].
     pub payloads_above: u64,
-    /// The last that came.
+    /// The last item that was transferred.
     pub last_item: SnapshotKey,
 }
 
-/// The last that a piece of a basis brought: first come entries, then marks, then records.
+/// Identifies an item of a snapshot. Entries are sent first, then watermarks, then records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotKey {
-    /// An entry.
-    Entry { seq: u64 },
-    /// The mark of a room.
-    Watermark { room: Room },
-    /// The record of a connection.
-    Record { pid: Pid },
+    Entry {
+        seq: u64,
+    },
+    /// A room's trim watermark.
+    Watermark {
+        room: Room,
+    },
+    /// A recovery record.
+    Record {
+        pid: Pid,
+    },
 }
 
-/// One thing of a basis.
+/// A borrowed item of a snapshot.
 enum SnapshotItem<'a> {
     Entry(&'a Arc<Entry>),
     Watermark(&'a Room, u64),
@@ -54,8 +60,9 @@ enum SnapshotItem<'a> {
 }
 
 impl SlotLog {
-    /// What a node with this chain and end lacks of the log: the piece that goes on at `rest`, and
-    /// where the next one does. Whole are as many of the newest entries as fit into one.
+    /// Returns the chunk at `cursor` of what a node with this `chain` and `end` lacks, and the
+    /// cursor of the next chunk. Only as many of the newest entries as fit in one chunk keep their
+    /// payloads.
     pub(in super::super) fn snapshot_chunk(
         &self,
         chain: &EpochChain,
@@ -138,7 +145,7 @@ impl SlotLog {
         (snapshot_chunk, None)
     }
 
-    /// All that comes after one of them.
+    /// Returns all items after the given one, in transfer order.
     fn items_after<'a>(&'a self, after: &'a SnapshotKey) -> impl Iterator<Item = SnapshotItem<'a>> {
         let all = || Some(Bound::Unbounded);
         let (entries, watermarks, records) = match after {
@@ -163,7 +170,8 @@ impl SlotLog {
             .chain(records.map(|(pid, stored)| SnapshotItem::Record(pid, stored)))
     }
 
-    /// The newest entries of `(above, upto]`, and the number above which they are all.
+    /// Returns the newest entries of `(above, up_to]` that fit in the budget, and the sequence
+    /// number above which they are complete.
     pub(in super::super) fn newest_entries(
         &self,
         above: u64,
@@ -182,7 +190,7 @@ impl SlotLog {
         (low, entries)
     }
 
-    /// Up to where rooms are trimmed, if above a number, and the bytes that this takes.
+    /// Returns the trim watermarks above a sequence number, and their encoded size.
     pub(in super::super) fn watermarks(&self, above: u64) -> (Vec<(Room, u64)>, usize) {
         let watermarks_above = self
             .trim_watermarks
@@ -199,7 +207,7 @@ impl SlotLog {
     }
 }
 
-/// The bytes of a mark in a message.
+/// Returns a watermark's size on the wire.
 fn watermark_size(room: &Room) -> usize {
     4 + room.len() + 8
 }

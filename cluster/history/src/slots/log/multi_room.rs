@@ -1,7 +1,8 @@
-//! Copies of emits to many rooms: which of them a room had before a position.
+//! Looks up the copies of multi-room emits that precede a client's positions.
 //!
-//! A client that comes back has been given one copy of each, by any of its rooms. The others stand
-//! after its positions in their rooms, and would be replayed: so it is told of those before, too.
+//! A reconnecting client has received one copy of each such emit, through any of its rooms. Other
+//! copies may lie after its positions in other rooms and would be replayed, so recovery needs the
+//! earlier copies in order to deduplicate.
 
 use std::sync::Arc;
 
@@ -11,8 +12,8 @@ use super::SlotLog;
 use super::trim::stub;
 
 impl SlotLog {
-    /// The copies that rooms had up to a position each, without their payloads, as long as their ids
-    /// are known. Of more than fit into the piece the newest.
+    /// Returns stubs of the copies up to each room's position whose ids are still retained. If they
+    /// exceed the budget, returns the newest.
     pub(in super::super) fn multi_room_copies_before(
         &self,
         rooms: &[(Room, Position)],

@@ -1,4 +1,4 @@
-//! Entries by room: which can still be read, within the room's limits.
+//! Per-room indexes of the readable entries, and per-room retention limits.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -7,20 +7,20 @@ use std::sync::Arc;
 use super::super::{Entry, EntryBody, Room};
 use super::SlotLog;
 
-/// How much is kept of a room for clients that come back. The oldest goes first.
+/// Limits on how much of a room's history is retained. The oldest entries are trimmed first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoomLimits {
-    /// Entries.
+    /// Maximum number of entries.
     pub max_entries: usize,
-    /// Bytes of their payloads; the newest stays, however large.
+    /// Maximum total payload size. The newest entry is retained whatever its size.
     pub max_bytes: u64,
-    /// How long an entry can be read, milliseconds: the window, and as much more as it can take to
-    /// notice that a client is gone.
+    /// Time for which an entry stays readable: the recovery window, plus the time that it can take
+    /// to detect a disconnect.
     pub retention_ms: u64,
 }
 
 impl RoomLimits {
-    /// All is kept.
+    /// No limits.
     pub const UNLIMITED: Self = Self {
         max_entries: usize::MAX,
         max_bytes: u64::MAX,
@@ -28,19 +28,19 @@ impl RoomLimits {
     };
 }
 
-/// Says what is kept of each room. It must say the same of a room each time.
+/// Maps a room to its retention limits. Must always return the same limits for the same room.
 #[derive(Clone)]
 pub struct RoomLimitsFn(Arc<dyn Fn(&Room) -> RoomLimits + Send + Sync>);
 
 impl RoomLimitsFn {
-    /// By a function, which is called each time that a room gets its first entry.
+    /// Wraps a function that is called whenever a room gets its first readable entry.
     pub fn new(limits_for: impl Fn(&Room) -> RoomLimits + Send + Sync + 'static) -> Self {
         Self(Arc::new(limits_for))
     }
 }
 
 impl From<RoomLimits> for RoomLimitsFn {
-    /// The same of all rooms.
+    /// Applies the same limits to all rooms.
     fn from(limits: RoomLimits) -> Self {
         Self::new(move |_| limits)
     }
@@ -58,10 +58,10 @@ impl fmt::Debug for RoomLimitsFn {
     }
 }
 
-/// What can be read of a room.
+/// Index of one room's readable entries.
 #[derive(Clone, Debug)]
 pub(super) struct ReadableRoom {
-    /// Rising.
+    /// Sequence numbers in ascending order.
     pub(super) seqs: VecDeque<u64>,
     bytes: u64,
     limits: RoomLimits,
@@ -72,7 +72,7 @@ impl ReadableRoom {
         self.seqs.len() > self.limits.max_entries || self.bytes > self.limits.max_bytes
     }
 
-    /// Up to where too much is held.
+    /// Returns the sequence number up to which the room must be trimmed to meet its limits.
     pub(super) fn excess_up_to(&self, log: &SlotLog) -> Option<u64> {
         let (mut count, mut bytes) = (self.seqs.len(), self.bytes);
         let mut excess = None;
@@ -88,7 +88,7 @@ impl ReadableRoom {
     }
 }
 
-/// Entries by how long they are kept, and from the oldest.
+/// Sequence numbers grouped by retention time, oldest first within each group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExpiryIndex(BTreeMap<u64, BTreeSet<u64>>);
 
@@ -106,7 +106,7 @@ impl ExpiryIndex {
         }
     }
 
-    /// The oldest of each span.
+    /// Returns the retention time and oldest sequence number of each group.
     pub(super) fn oldest(&self) -> impl Iterator<Item = (u64, u64)> {
         let spans = self.0.iter();
         spans.filter_map(|(retention_ms, seqs)| Some((*retention_ms, *seqs.first()?)))
@@ -124,7 +124,7 @@ fn payload_len(entry: &Entry) -> u64 {
 }
 
 impl SlotLog {
-    /// Makes an entry known, and readable if it is whole.
+    /// Inserts an entry into the log and its indexes. The entry is readable if it has a payload.
     pub(super) fn index(&mut self, entry: Arc<Entry>) {
         let seq = entry.position.seq;
         let is_last = self
@@ -177,7 +177,7 @@ impl SlotLog {
         self.entries.insert(seq, entry);
     }
 
-    /// Takes an entry out of all indexes.
+    /// Removes an entry from the log and all indexes.
     pub(super) fn unindex(&mut self, seq: u64) -> Option<Arc<Entry>> {
         let entry = self.entries.remove(&seq)?;
         let mut retention_ms = self.id_ttl_ms;
@@ -212,7 +212,7 @@ impl SlotLog {
         Some(entry)
     }
 
-    /// Entries that can be read, and the bytes of their payloads.
+    /// Returns the number of readable entries and their total payload size.
     pub(in super::super) fn readable_totals(&self) -> (usize, u64) {
         (self.readable_entries, self.payload_bytes)
     }

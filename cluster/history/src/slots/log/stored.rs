@@ -6,37 +6,39 @@ use std::sync::Arc;
 use super::super::{Entry, EpochChain, EpochId, Pid, Room, StoredRecord};
 use super::{RoomLimitsFn, SlotLog};
 
-/// A change of what is stored of a slot's log. Those of one action are stored as one piece, and
-/// actions in their order: after a kill a prefix of them is found, and all that were flushed.
+/// A change to a slot's stored log.
+///
+/// The writes of one action are stored atomically, and actions are stored in order. After a crash
+/// the store has a prefix of them that includes all flushed ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LogWrite {
-    /// Store an entry under its number, in place of one that is there.
+    /// Store an entry under its sequence number, replacing any existing one.
     PutEntry(Arc<Entry>),
-    /// Remove an entry.
+    /// Remove the entry with this sequence number.
     RemoveEntry(u64),
-    /// The log's epochs.
+    /// Set the epoch chain.
     Chain(EpochChain),
-    /// Complete above this.
+    /// Set the sequence number above which the log is complete.
     CompleteAbove(u64),
-    /// The log ends here, whether or not there is an entry.
+    /// Set the log's highest sequence number, which need not have an entry.
     EndSeq(u64),
-    /// A room is trimmed up to here; 0 removes the mark.
+    /// Set a room's trim watermark; 0 removes it.
     Watermark(Room, u64),
-    /// A connection's record, or none.
+    /// Set or delete a recovery record.
     Record(Pid, Option<StoredRecord>),
-    /// Whether the newest part may be missing.
+    /// Set whether the newest entries may be missing.
     Suspect(bool),
-    /// The number of a room's latest unconfirmed event in an epoch, or none.
+    /// Set or clear the sequence number of a room's latest unconfirmed event in an epoch.
     Unconfirmed(Room, EpochId, Option<u64>),
 }
 
-/// A slot's log as it is stored, or what [`Write`]s have made of it.
+/// A slot's log as loaded from the store: the result of its [`LogWrite`]s.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredLog {
     pub chain: EpochChain,
     pub entries: BTreeMap<u64, Arc<Entry>>,
     pub complete_above: u64,
-    /// See [`Write::End`]; entries above it count as well.
+    /// See [`LogWrite::EndSeq`]. Stored entries above it extend the log.
     pub end_seq: u64,
     pub watermarks: BTreeMap<Room, u64>,
     pub records: BTreeMap<Pid, StoredRecord>,
@@ -45,7 +47,7 @@ pub struct StoredLog {
 }
 
 impl SlotLog {
-    /// The log as it was stored.
+    /// Rebuilds a log and its indexes from the stored form.
     pub(in super::super) fn load(
         stored: StoredLog,
         id_ttl_ms: u64,

@@ -1,4 +1,4 @@
-//! Tests of one log, and of two that become the same.
+//! Tests of trimming, adopting and backfilling a log.
 
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// So many entries of each room are kept.
+/// Returns limits that retain a room's newest `entries` entries.
 fn keep_newest(max_entries: usize) -> RoomLimits {
     RoomLimits {
         max_entries,
@@ -29,7 +29,7 @@ fn keep_newest(max_entries: usize) -> RoomLimits {
     }
 }
 
-/// A log whose rooms are kept so, and the rows of it.
+/// A log together with all writes that it has produced.
 struct TestLog {
     log: SlotLog,
     writes: Vec<LogWrite>,
@@ -115,7 +115,7 @@ impl TestLog {
             .check_position(&text(room), position, self.log.end_seq)
     }
 
-    /// Becomes what another log is, in pieces of so many.
+    /// Adopts another log, transferred in chunks of `count` items.
     fn adopt(&mut self, source: &TestLog, count: usize) {
         let settings = crate::slots::tests::settings_with_chunk_entries(count);
         let (mut snapshot, mut cursor) = (LogSnapshot::default(), None);
@@ -136,7 +136,7 @@ impl TestLog {
         self.log.adopt(snapshot, &mut self.writes, true);
     }
 
-    /// What is loaded from the rows is the log as it is.
+    /// Asserts that reloading the stored writes reproduces the in-memory log.
     fn assert_reload_matches(&self) {
         let mut changes = RowChanges::default();
         changes.add(0, &self.writes);
@@ -171,7 +171,7 @@ fn room_is_trimmed_by_entry_count() {
         (fixture.check("a", 1, 2), fixture.check("b", 1, 1)),
         (Ok(()), Ok(()))
     );
-    // Their ids are known for a while.
+    // Trimmed entries stay as stubs until their ids expire.
     assert_eq!(fixture.seqs(), [1, 2, 3, 4, 5]);
     fixture.trim(1001);
     assert_eq!(fixture.seqs(), [3, 4, 5]);
@@ -226,13 +226,13 @@ fn retention_is_per_room() {
         (vec![1], vec![3])
     );
     fixture.trim(2000);
-    // One that is kept longer does not keep others.
+    // An entry with a long retention does not delay the expiry of others.
     assert_eq!((fixture.seqs(), fixture.read("long")), (vec![1], vec![1]));
     assert_eq!(fixture.check("short", 1, 2), Err(PositionError::Trimmed));
     assert_eq!(fixture.check("short", 1, 3), Ok(()));
     fixture.trim(5001);
     assert!(fixture.seqs().is_empty());
-    // Nothing after its end is lost.
+    // A position at the room's last entry stays valid.
     assert_eq!(
         (fixture.check("long", 1, 1), fixture.log.end_seq),
         (Ok(()), 3)
@@ -276,7 +276,7 @@ fn adopting_log_drops_divergent_entries() {
     one.put_record("p", 1);
     two.adopt(&one, 100);
     assert_eq!((two.read("a"), two.log.complete_above), (vec![1, 2, 3], 0));
-    // Both go on, without each other.
+    // The two logs diverge.
     one.open(2);
     two.open(3);
     one.append("a", 0, "one");
@@ -306,7 +306,7 @@ fn backfill_restores_older_entries() {
     one.open(1);
     one.append_many(6);
     two.adopt(&one, 2);
-    // Only the newest are whole, and the ids of all are known.
+    // Only the newest entries have payloads, but all ids are known.
     assert_eq!((two.log.complete_above, two.read("a")), (4, vec![5, 6]));
     assert_eq!((two.seqs().len(), two.log.seq_by_id.len()), (6, 6));
     assert_eq!(two.check("a", 1, 3), Err(PositionError::NotBackfilled));

@@ -1,31 +1,31 @@
-//! Trimming: entries are dropped by age, number and bytes, as each room's limits say.
+//! Log compaction: trims entries by age, count and size, according to each room's limits.
 //!
-//! Trimming raises the mark of the rooms that lost entries, not the slot's `from`: a client that is
-//! idle in a quiet room keeps a valid position however busy the slot's other rooms are. An entry
-//! that is trimmed leaves its id behind for as long as ids are known.
+//! Trimming raises the watermark of each affected room instead of the slot's `complete_above`, so a
+//! client in a quiet room keeps a valid position however busy the slot's other rooms are. A trimmed
+//! entry stays as a stub until its id expires from the idempotency cache.
 
 use std::sync::Arc;
 
 use super::super::{Entry, EntryBody, Room};
 use super::{LogWrite, SlotLog};
 
-/// How much is kept of a slot.
+/// Retention limits that apply to whole slots.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
-    /// How long an id is known, milliseconds.
+    /// Time for which an emit's id is remembered for deduplication.
     pub id_ttl_ms: u64,
-    /// Rooms of one slot whose trimming is remembered one by one.
+    /// Maximum number of per-room trim watermarks in one slot.
     pub max_watermarks: usize,
-    /// Bytes of memory for the entries of all slots of a node. The oldest go first.
+    /// Maximum memory for the entries of all slots on a node. The oldest are evicted first.
     pub max_memory_bytes: u64,
 }
 
-/// What an entry takes besides its payload, with its places in the indexes.
+/// Estimated memory of an entry and its index slots, excluding the payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 
 impl SlotLog {
-    /// Trims what must not be kept. Only what is committed may go. If nothing must, this costs next
-    /// to nothing.
+    /// Trims entries that exceed their limits, but none above `up_to`, since only committed entries
+    /// may be dropped. Cheap when there is nothing to trim.
     pub(in super::super) fn trim(
         &mut self,
         limits: &LogLimits,
@@ -56,19 +56,21 @@ impl SlotLog {
         self.collapse_watermarks(limits, writes);
     }
 
-    /// The memory that the entries take. The limit and the figures that operators see count this.
+    /// Returns the entries' estimated memory use, on which the memory limit and the metrics are
+    /// based.
     pub(in super::super) fn memory_bytes(&self) -> u64 {
         self.payload_bytes + ENTRY_OVERHEAD_BYTES * self.entries.len() as u64
     }
 
-    /// The oldest entry that is committed, and when it was taken.
+    /// Returns the append time and sequence number of the oldest entry at or below `up_to`.
     pub(in super::super) fn oldest_evictable(&self, up_to: u64) -> Option<(u64, u64)> {
         let seqs = self.expiry_index.oldest().map(|(_, seq)| seq);
         let with_time = |seq| Some((self.entries.get(&seq)?.appended_at_ms, seq));
         seqs.filter(|seq| *seq <= up_to).filter_map(with_time).min()
     }
 
-    /// Ages the oldest entries, some at a time, until so much less memory is taken.
+    /// Expires the oldest entries until `excess` bytes are freed, but only a bounded number per
+    /// call.
     pub(in super::super) fn evict_oldest(
         &mut self,
         up_to: u64,
@@ -90,7 +92,7 @@ impl SlotLog {
         writes.push(LogWrite::EndSeq(self.end_seq));
     }
 
-    /// An entry whose time is over.
+    /// Returns an entry at or below `up_to` whose retention time has passed.
     fn next_expired(&self, wall_ms: u64, up_to: u64) -> Option<u64> {
         let is_expired = |(retention_ms, seq): &(u64, u64)| {
             let at_ms = self
@@ -105,7 +107,7 @@ impl SlotLog {
             .map(|(_, seq)| seq)
     }
 
-    /// It cannot be read any more; or, if that is so already, it is forgotten.
+    /// Trims an entry to a stub, or removes it if it has no readable payload.
     fn expire(&mut self, seq: u64, writes: &mut Vec<LogWrite>) {
         let room = self.entries.get(&seq).and_then(|entry| match &entry.body {
             EntryBody::Event { room, payload, .. } if payload.is_some() => Some(room.clone()),
@@ -119,7 +121,7 @@ impl SlotLog {
         }
     }
 
-    /// Takes a room's entries up to a number out of what can be read. Their ids stay known.
+    /// Trims a room's entries up to a sequence number to stubs, which keep their ids.
     pub(super) fn trim_room(&mut self, room: &Room, up_to: u64, writes: &mut Vec<LogWrite>) {
         if self.trim_watermarks.get(room).copied().unwrap_or(0) >= up_to {
             return;
@@ -141,8 +143,8 @@ impl SlotLog {
         }
     }
 
-    /// Positions below an epoch that is forgotten cannot be asked for; nor need marks be kept
-    /// below. If there are too many marks, the lowest become part of `from`.
+    /// Compacts the watermarks. Those below the oldest epoch in the chain are dropped, as no
+    /// position there is valid. If too many remain, the lowest are merged into `complete_above`.
     fn collapse_watermarks(&mut self, limits: &LogLimits, writes: &mut Vec<LogWrite>) {
         let state = (self.chain.lowest_seq(), self.complete_above);
         if !std::mem::take(&mut self.watermarks_changed) && self.last_collapse == state {
@@ -161,7 +163,8 @@ impl SlotLog {
             self.older_range = self.older_range.filter(|(low, _)| *low > from);
             writes.push(LogWrite::CompleteAbove(from));
         }
-        // `from` may fall to the low end of the island, which has holes of its own.
+        // Backfill may lower `complete_above` to the start of `older_range`, which still needs its
+        // watermarks.
         let from = self.older_range.map_or(from, |(low, _)| low);
         let low = self
             .trim_watermarks

@@ -1,4 +1,5 @@
-//! Choice of the base: the log that an epoch starts from, and whether a quorum may be told of it.
+//! Chooses the base log from which an epoch starts, and decides whether the epoch's assignment may
+//! be installed.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +7,12 @@ use super::super::context::Context;
 use super::super::rules::Rule;
 use super::super::{EpochAssignment, NodeId, SealReport};
 
-/// What an epoch starts from.
+/// The starting point of a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BaseChoice {
-    /// A node's log, which ends here.
+    /// This node's log, which ends at this sequence number.
     Log(NodeId, u64),
-    /// Nothing: no log can be trusted. Numbers go on above this.
+    /// No log can be trusted, so the history is reset. Sequence numbers continue above this one.
     Reset(u64),
 }
 
@@ -30,7 +31,8 @@ fn is_candidate(report: &SealReport, latest: Option<&EpochAssignment>, context: 
     trusted && (latest.is_none_or(has) || !context.rules.is_enabled(Rule::BaseHasAssignment))
 }
 
-/// Rule *base*.
+/// Rule *base*: among the logs that are not suspect and contain the latest assignment, chooses the
+/// one with the latest epoch, then the longest.
 pub(super) fn choose(reports: &SealReports, context: &Context) -> BaseChoice {
     let latest = latest_assignment(reports);
     let candidates = reports
@@ -43,7 +45,7 @@ pub(super) fn choose(reports: &SealReports, context: &Context) -> BaseChoice {
         } else {
             super::EpochId::default()
         };
-        // Of equals the opener itself, as it need not fetch.
+        // On a tie, prefer the opener's own log, which needs no fetch.
         let own = **node == context.id;
         (
             epoch,
@@ -59,7 +61,8 @@ pub(super) fn choose(reports: &SealReports, context: &Context) -> BaseChoice {
     BaseChoice::Reset(end.unwrap_or(0))
 }
 
-/// Rule *install*: no other branch can come to be known to a quorum, and none that is can be lost.
+/// Rule *install*: returns whether installing is safe, meaning that no other branch can reach a
+/// quorum and no quorum-committed branch can be lost.
 pub(super) fn may_install(reports: &SealReports, context: &Context) -> bool {
     if !super::install::is_quorum_sealed(reports, context)
         && context.rules.is_enabled(Rule::QuorumSealed)
@@ -70,7 +73,8 @@ pub(super) fn may_install(reports: &SealReports, context: &Context) -> bool {
         return true;
     };
     let strict = context.rules.is_enabled(Rule::ReplicaHasAssignment);
-    // A copy that was cut off from the reign is as good as lost, though it is not suspect any more.
+    // A replica whose log no longer has the assigned epoch counts as lost, even if it is no longer
+    // suspect.
     let has = |report: &SealReport| {
         !report.suspect && (report.chain.contains_epoch(latest.epoch) || !strict)
     };

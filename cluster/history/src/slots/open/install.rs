@@ -1,4 +1,5 @@
-//! The end of OPEN: a quorum stores who holds the slot, then the opener owns it.
+//! The last steps of opening a slot: a quorum stores the assignment, then the opener becomes the
+//! owner.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use super::super::{
 use super::{OpenStage, base};
 
 impl SlotReplica {
-    /// Rule *install*: who holds the slot is to be known to a quorum, if it may be.
+    /// Rule *install*: asks a quorum to store the assignment if that is safe. Otherwise opens the
+    /// epoch without a quorum.
     pub(super) fn start_install(&mut self, context: &mut Context) {
         let Role::Opening(opening) = &self.role else {
             return;
@@ -60,7 +62,7 @@ impl SlotReplica {
         }
     }
 
-    /// Rule *open*.
+    /// Rule *open*: makes this node the owner if its promise still stands.
     pub(super) fn finish_open(&mut self, quorum_committed: bool, context: &mut Context) {
         let Role::Opening(opening) = std::mem::take(&mut self.role) else {
             return;
@@ -91,7 +93,8 @@ impl SlotReplica {
     }
 }
 
-/// How many nodes the cluster has, by what all that were sealed know.
+/// Returns the cluster size. Under a provisional roster, it is the largest that any sealed node
+/// reports.
 fn cluster_size(reports: &BTreeMap<NodeId, SealReport>, context: &Context) -> u64 {
     let sizes = reports
         .values()

@@ -4,8 +4,9 @@
 //! The voters of one version agree on the next, which differs by at most one voter, so majorities
 //! of neighbouring versions intersect (Ongaro, "Consensus: Bridging Theory and Practice", 2014,
 //! section 4.1). Raft commits a change together with all earlier log entries. The equivalent here
-//! is that the first phase reads the latest reign of each slot from a majority, and the second
-//! writes it to one. Every kept reign is thus on a majority of this version or the previous one.
+//! is that the first phase reads each slot's latest assignment from a majority, and the second
+//! writes it to one. Every quorum-committed assignment is thus on a majority of this version or the
+//! previous one.
 //!
 //! The first roster has no predecessor. All live nodes must agree on it.
 
@@ -21,7 +22,7 @@ use super::{AgreedRoster, RosterId};
 const RESEND_INTERVAL_MS: u64 = 250;
 /// Time after which a proposal is abandoned.
 const PROPOSAL_TIMEOUT_MS: u64 = 5000;
-/// Maximum random delay after a rejected proposal.
+/// Maximum random backoff after a rejected proposal.
 const MAX_BACKOFF_MS: u64 = 500;
 /// Delay after the first phase has shown that no change is allowed yet.
 const RECHECK_DELAY_MS: u64 = 1000;
@@ -138,7 +139,7 @@ impl Slots {
         }
     }
 
-    /// The latest reign of each slot that this node knows.
+    /// Returns this node's latest assignment of each slot.
     fn assignments(&self) -> Vec<(SlotNo, EpochAssignment)> {
         let replicas = self.replicas.iter();
         let latest_assignments =
@@ -146,7 +147,7 @@ impl Slots {
         latest_assignments.collect()
     }
 
-    /// Rule *transfer*: stores the reigns that are later than this node's own.
+    /// Rule *transfer*: stores the assignments that are later than this node's own.
     fn merge_assignments(&mut self, assignments: Vec<(SlotNo, EpochAssignment)>) {
         if !self.context.rules.is_enabled(Rule::TransferAssignments) {
             return;
@@ -158,7 +159,7 @@ impl Slots {
         }
     }
 
-    /// Promises `ballot` unless a higher one was promised; then rejects it.
+    /// Promises `ballot` and returns true, or rejects it if a higher one was promised.
     fn try_promise(&mut self, from: NodeId, ballot: EpochId) -> bool {
         let promised = self.context.membership.promised;
         if ballot < promised && self.context.rules.is_enabled(Rule::RejectLowerBallot) {
@@ -226,7 +227,7 @@ impl Slots {
         let proposal = match accepted
             .filter(|_| self.context.rules.is_enabled(Rule::ReproposeAcceptedRoster))
         {
-            // It may have been agreed already.
+            // That proposal may have been agreed already.
             Some((_, roster)) => Some(roster.clone()),
             None => self.next_roster(&promises),
         };
@@ -257,7 +258,8 @@ impl Slots {
         })
     }
 
-    /// Rule *found*: every node that anyone counts, or that holds a slot, becomes a voter.
+    /// Rule *found*: builds the first roster from every node that is in any provisional roster or
+    /// holds a slot.
     fn first_roster(
         &mut self,
         promises: &BTreeMap<NodeId, RosterPromise>,

@@ -1,5 +1,5 @@
-//! The policy for roster changes, after Consul's autopilot: promote a node once it is stable, and
-//! remove one that has left or was replaced, but never below the configured size.
+//! The policy for roster changes, modelled on Consul's autopilot: promote a node once it is stable,
+//! and remove one that has left or was replaced, but never go below the configured size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,25 +13,25 @@ const PROMOTE_AFTER_MS: u64 = 1000;
 /// Time for which a voter must be dead before it counts as replaced. Removal is cheap, as the node
 /// is promoted again if it returns, whereas dead voters use up the tolerance for failures.
 const DEAD_AFTER_MS: u64 = 2000;
-/// Time for which a replaced voter is awaited if it may hold the last copy of a slot.
+/// Time to wait for a replaced voter that may hold the last replica of a slot.
 const LAST_COPY_GRACE_MS: u64 = 15_000;
 /// Time for which the ready nodes must be the same before the first roster is proposed.
 const BOOTSTRAP_AFTER_MS: u64 = 2000;
 
-/// A counted node that is not alive.
+/// State of a roster member that is not alive.
 #[derive(Clone, Copy, Debug)]
 struct Absence {
     since_ms: u64,
-    /// Whether a voter was added since.
+    /// Whether a voter has been added since the node died.
     has_successor: bool,
 }
 
-/// Observations of the other nodes over time.
+/// Observes the other nodes over time and decides which roster change is due.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Autopilot {
     ready_since_ms: BTreeMap<NodeId, u64>,
     absent: BTreeMap<NodeId, Absence>,
-    /// The counted nodes at the last observation.
+    /// The roster's members at the last observation.
     voters: BTreeSet<NodeId>,
     /// Draining nodes that have asked to be removed, each with its boot.
     leaving: BTreeMap<NodeId, u64>,
@@ -47,7 +47,7 @@ impl Autopilot {
         }
         let counted = &context.membership.voters;
         let has_grown = !counted.is_subset(&self.voters);
-        // After a pause of this process, the others' silence says nothing.
+        // After a pause of this process, silence does not mean that a peer is dead.
         let is_absent = |node: &NodeId| !context.is_alive(*node) && !context.in_resume_grace();
         self.absent.retain(|node, absence| {
             absence.has_successor |= has_grown;
@@ -73,8 +73,8 @@ impl Autopilot {
         }
     }
 
-    /// Whether this node is to propose a change now. Reigns are not considered yet, as only the
-    /// first phase of the agreement brings them up to date.
+    /// Whether this node should propose a change now. Assignments are not considered yet, as only
+    /// the first phase of the agreement brings them up to date.
     pub(super) fn is_change_due(&self, context: &Context) -> bool {
         if !is_proposer(context) {
             return false;
@@ -127,7 +127,7 @@ impl Autopilot {
         Some(voters)
     }
 
-    /// A replaced node that a provisional roster need not count any more.
+    /// Returns a replaced node that can be dropped from a provisional roster.
     pub(super) fn prunable_node(
         &self,
         context: &Context,
@@ -143,7 +143,8 @@ impl Autopilot {
         found.map(|(node, _)| *node)
     }
 
-    /// Ready nodes that are no voters, each with the time since which it is ready.
+    /// Returns the ready nodes that are not voters, each with the time since which it has been
+    /// ready.
     fn candidates<'a>(&'a self, context: &'a Context) -> impl Iterator<Item = (NodeId, u64)> + 'a {
         let ready = self.ready_since_ms.iter().map(|(node, ms)| (*node, *ms));
         ready.filter(|(node, _)| {
@@ -152,7 +153,8 @@ impl Autopilot {
         })
     }
 
-    /// Rule *remove*: a dead voter first, else one that is leaving.
+    /// Rule *remove*: returns the voter to remove next, preferring a dead one to one that is
+    /// leaving.
     fn removable_voter(&self, context: &Context, replicas: &[SlotReplica]) -> Option<NodeId> {
         if !can_shrink(context) {
             return None;
@@ -200,7 +202,7 @@ fn can_shrink(context: &Context) -> bool {
     context.membership.voters.len() as u64 > floor
 }
 
-/// Whether the nodes with a provisional roster are complete, and all able to agree on one.
+/// Whether enough nodes are ready for the first roster, and all of them support agreed rosters.
 fn can_bootstrap(context: &Context) -> bool {
     let nodes = context.live_nodes();
     let ready = nodes
@@ -212,7 +214,7 @@ fn can_bootstrap(context: &Context) -> bool {
         && !context.sees_agreed_roster()
 }
 
-/// Whether the latest reign of any slot names the node as a copy.
+/// Whether the node is a replica in the latest assignment of any slot.
 fn holds_slot(node: NodeId, replicas: &[SlotReplica]) -> bool {
     let mut assignments = replicas.iter().filter_map(|it| it.assignment.as_ref());
     assignments.any(|assignment| assignment.replica_set.contains(&node))

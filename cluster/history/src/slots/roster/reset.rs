@@ -1,4 +1,4 @@
-//! Starting over under a new identity, when a node's stored promises cannot be trusted.
+//! Resets a node to a new identity when its stored promises cannot be trusted.
 
 use super::super::context::AfterWrite;
 use super::super::{Action, ClusterView, LogWrite, NodeId, Slots};
@@ -7,19 +7,20 @@ use super::{AgreedRoster, Autopilot, Proposer};
 /// The reason why a node needs a new identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ResetCause {
-    /// An operator has declared it gone for good.
+    /// An operator has permanently removed the node.
     Forgotten,
-    /// Its data is a copy of another node's, or of an earlier state of its own.
+    /// The node's data is a copy of another node's, or of an earlier state of its own.
     Cloned,
-    /// Its history was made without the cluster that has this roster.
+    /// The node's history was written outside the cluster that has this roster.
     OtherCluster(AgreedRoster),
 }
 
 impl Slots {
-    /// Rule *reset*: becomes a node that holds nothing. Its logs stay, but are suspect.
+    /// Rule *reset*: switches to a new id and gives up all roles and assignments. The logs stay,
+    /// but become suspect.
     ///
-    /// The edge must store the resulting changes of the logs, then the new id, then the rest, and
-    /// only then let the node speak. After a crash in between, the reset is simply due again.
+    /// The driver must store the resulting log changes, then the new id, then the rest, and only
+    /// then let the node send. After a crash in between, the reset is simply triggered again.
     pub(crate) fn reset_identity(&mut self, id: NodeId, cause: ResetCause) {
         let context = &mut self.context;
         for replica in &mut self.replicas {
@@ -28,7 +29,8 @@ impl Slots {
             if matches!(cause, ResetCause::OtherCluster(_)) {
                 replica.mark_unconfirmed_after(0, &mut writes, context);
             }
-            // Without any reign to compare it with, a log that was never used can still be a base.
+            // A log that was never used stays trusted, so that it can be the base of a slot without
+            // an assignment.
             if replica.log.chain.last_epoch().is_some() {
                 replica.suspect = true;
                 context.store(replica.slot, writes, None);

@@ -1,4 +1,4 @@
-//! Rows as a disk keeps them, for tests.
+//! An in-memory row store for tests.
 
 use std::collections::BTreeMap;
 

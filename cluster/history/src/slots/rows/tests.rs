@@ -1,5 +1,5 @@
-//! Tests of rows: what is stored is read again as it was; nothing else is, and nothing makes it
-//! panic.
+//! Tests of the storage format: rows round-trip, corrupt rows are rejected, and decoding never
+//! panics.
 
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, proptest};
 use proptest::{collection, prop_assert_eq, prop_oneof};
@@ -37,7 +37,7 @@ fn writes() -> impl Strategy<Value = Vec<LogWrite>> {
     collection::vec(write, 0..8)
 }
 
-/// What each write says.
+/// Applies a write to the reference model.
 fn apply(stored: &mut StoredLog, write: &LogWrite) {
     match write.clone() {
         LogWrite::PutEntry(entry) => drop(stored.entries.insert(entry.position.seq, entry)),
@@ -59,7 +59,8 @@ fn apply(stored: &mut StoredLog, write: &LogWrite) {
     }
 }
 
-/// Changes of some slots: each piece is stored by itself or with the next.
+/// Generates writes for a few slots. The flag says whether the batch is stored after them or merged
+/// with the next.
 fn batches() -> impl Strategy<Value = Vec<(SlotNo, Vec<LogWrite>, bool)>> {
     let slot = prop_oneof![Just(0_u8), Just(7), Just(255)];
     collection::vec((slot, writes(), any::<bool>()), 0..12)
@@ -136,7 +137,7 @@ proptest! {
     }
 }
 
-/// The bytes are what `encode_roster` of commit d454573 makes of the ids 1 and 2, with 7 forgotten.
+/// The bytes are the format before agreed rosters, for voters 1 and 2 with node 7 forgotten.
 #[test]
 fn legacy_roster_decodes_as_provisional() {
     let ids = |ids: &[u64]| {

@@ -1,5 +1,5 @@
-//! What the pure part costs. Prints only: `cargo test --release -p tidings-history --lib
-//! slots::tests::speed -- --ignored --nocapture`.
+//! Benchmarks of the core, which only print their results:
+//! `cargo test --release -p tidings-history --lib slots::tests::bench -- --ignored --nocapture`.
 
 use std::time::{Duration, Instant};
 
@@ -55,7 +55,7 @@ fn bench_idle_tick() {
     println!("an idle tick and all it brings: mean {mean:?}; itself: p50 {p50:?}, p99 {p99:?}");
 }
 
-/// Time that this thread was at work, whoever else was: from Linux.
+/// Returns this thread's CPU time, which other load does not affect. Linux only.
 fn thread_cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     let nanos = stat.split(' ').next().unwrap().parse().unwrap();

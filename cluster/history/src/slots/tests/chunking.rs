@@ -1,4 +1,4 @@
-//! Messages stay small, however much there is to send.
+//! Tests that messages stay small however much data is transferred.
 
 use super::cluster::{TestCluster, committed_position, record_owner, settings};
 use crate::slots::*;
@@ -15,7 +15,8 @@ fn small_chunks() -> SlotSettings {
     }
 }
 
-/// Entries of a thousand bytes in two rooms, and records of two thousand.
+/// Appends 1,000-byte events to two rooms, then 2,000-byte records. Returns the last event's
+/// position.
 fn fill_log(cluster: &mut TestCluster, at: NodeId) -> Position {
     let mut last = Position::default();
     for id in 0..ENTRY_COUNT {
@@ -133,7 +134,7 @@ fn lagging_subscriber_is_fed_in_chunks() {
     let now = cluster.now();
     cluster.node(listener).join(9, 0, &room, now);
     cluster.run_for(1000);
-    // It hears nothing for a while.
+    // The subscriber is offline for a while.
     let away = cluster.nodes.remove(&listener).unwrap();
     fill_log(&mut cluster, owner);
     cluster.largest_message_bytes = 0;

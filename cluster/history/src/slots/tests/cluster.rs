@@ -1,4 +1,4 @@
-//! A few nodes with perfect disks and ways between them, for tests that look at one thing.
+//! A small cluster of cores with instant disks and a reliable network, for unit tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(super) fn settings() -> SlotSettings {
     }
 }
 
-/// Where something is that was answered as done.
+/// Returns the position in a `Committed` response, and panics on any other.
 pub(super) fn committed_position(response: SlotResponse) -> Position {
     match response {
         SlotResponse::Committed { position, .. } => position,
@@ -40,25 +40,25 @@ pub(super) fn record_owner(node: NodeId, connection: u64) -> RecordOwner {
     }
 }
 
-/// Nodes by id, and the time.
+/// The nodes of a test, with a shared clock.
 pub(super) struct TestCluster {
     pub(super) nodes: BTreeMap<NodeId, Slots>,
     pub(super) now_ms: u64,
-    /// What was not for the disk or for another node.
+    /// Each node's actions that the test cluster does not execute itself.
     pub(super) other_actions: BTreeMap<NodeId, Vec<Action>>,
-    /// The largest message, and how many there were.
+    /// Size of the largest message so far.
     pub(super) largest_message_bytes: usize,
     pub(super) message_count: usize,
-    /// Whether messages are measured.
+    /// Whether messages are encoded to measure their size.
     pub(super) measure_sizes: bool,
-    /// Which messages do not arrive but are held: to whom, from whom, of which slot.
+    /// Selects messages to hold back. `held` stores them with receiver, sender and slot.
     pub(super) hold_filter: fn(&SlotMessage) -> bool,
     pub(super) held: Vec<(NodeId, NodeId, SlotNo, SlotMessage)>,
     last_request_id: u64,
 }
 
 impl TestCluster {
-    /// So many nodes, of which one owns each slot.
+    /// Starts `count` nodes and runs until every slot has an owner.
     pub(super) fn new(count: u64, settings: &SlotSettings) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
@@ -93,13 +93,13 @@ impl TestCluster {
         cluster
     }
 
-    /// All see each other, and are ready.
+    /// Makes all nodes see each other as alive and ready.
     pub(super) fn mark_all_ready(&mut self) {
         let all = self.nodes.keys().copied().collect();
         self.set_ready(&all);
     }
 
-    /// All see each other, and which are ready.
+    /// Makes all nodes see each other as alive, and only the given ones as ready.
     pub(super) fn set_ready(&mut self, ready: &BTreeSet<NodeId>) {
         let view = ClusterView {
             ready: ready.clone(),
@@ -111,7 +111,7 @@ impl TestCluster {
         }
     }
 
-    /// No node knows `Message::Ahead`.
+    /// Makes all nodes appear to lack support for `SlotMessage::EarlyNotify`.
     pub(super) fn disable_early_notify(&mut self) {
         let now = self.now();
         let view = ClusterView {
@@ -134,7 +134,7 @@ impl TestCluster {
         }
     }
 
-    /// Time passes.
+    /// Advances the clock in ticks of 100 ms.
     pub(super) fn run_for(&mut self, ms: u64) {
         let until_ms = self.now_ms + ms;
         while self.now_ms < until_ms {
@@ -145,7 +145,7 @@ impl TestCluster {
         }
     }
 
-    /// Does all that there is to do.
+    /// Executes all nodes' actions until none are left.
     pub(super) fn run_actions(&mut self) {
         let now = self.now();
         loop {
@@ -213,14 +213,14 @@ impl TestCluster {
         }
     }
 
-    /// Who owns a slot.
+    /// Returns the node that owns a slot.
     pub(super) fn owner(&self, slot: SlotNo) -> Option<NodeId> {
         let open = |node: &Slots| node.snapshot(slot).owned_epoch.is_some();
         let mut nodes = self.nodes.iter();
         nodes.find(|(_, node)| open(node)).map(|(id, _)| *id)
     }
 
-    /// Asks at a node and waits for the answer.
+    /// Submits a request at a node and runs until it has a response.
     pub(super) fn request(
         &mut self,
         at: NodeId,
@@ -244,7 +244,7 @@ impl TestCluster {
         panic!("no answer");
     }
 
-    /// Joins a room at a node; returns from where on it is fed.
+    /// Joins a room at a node and returns the feed's start position.
     pub(super) fn join(&mut self, at: NodeId, slot: SlotNo, room: &str) -> Position {
         self.last_request_id += 1;
         let (of, now) = (self.last_request_id, self.now());
@@ -261,7 +261,7 @@ impl TestCluster {
         joined.next().expect("a room is fed at once")
     }
 
-    /// Appends an event at a node.
+    /// Emits an event at a node, to a room in slot 0.
     pub(super) fn emit(&mut self, at: NodeId, room: &str, id: u64, payload: Bytes) -> SlotResponse {
         let (slot, room) = (0, Bytes::copy_from_slice(room.as_bytes()));
         let id = Bytes::from(id.to_string());

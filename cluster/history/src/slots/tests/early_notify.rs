@@ -1,12 +1,12 @@
-//! What a follower is told with the entry that it copies, and not after it.
+//! Tests of early notification of the follower.
 
 use bytes::Bytes;
 
 use super::cluster::{TestCluster, committed_position, settings};
 use crate::slots::*;
 
-/// How many messages it takes until a follower that asks for an event, and listens, has its answer
-/// and the event.
+/// Counts the messages needed until a follower that emits to a subscribed room has both the
+/// response and the event.
 fn count_messages(early_notify: bool) -> usize {
     let mut cluster = TestCluster::new(3, &settings());
     if !early_notify {
@@ -41,13 +41,13 @@ fn count_messages(early_notify: bool) -> usize {
 
 #[test]
 fn early_notify_saves_one_message() {
-    // It asks, is sent the entry and what to do then, and answers.
+    // Request, entry, early notification, acknowledgement.
     assert_eq!(count_messages(true), 4);
-    // It asks, is sent the entry, and answers; then come the event and the answer.
+    // Request, entry, acknowledgement, feed data, response.
     assert_eq!(count_messages(false), 5);
 }
 
-/// Its answer to the owner is lost, so the owner learns later than anybody else that all have the event.
+/// The follower's acknowledgement is lost, so it knows of the commit before the owner does.
 #[test]
 fn read_waits_for_position_known_only_to_follower() {
     let mut cluster = TestCluster::new(3, &settings());

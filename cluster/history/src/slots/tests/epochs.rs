@@ -1,4 +1,4 @@
-//! A socket that outlives the epochs that are remembered.
+//! Tests that a connection stays recoverable after more epochs than a chain holds.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use super::cluster::{TestCluster, committed_position, record_owner, settings};
 use crate::slots::*;
 
 const OWNER_CHANGES: u64 = MAX_EPOCHS as u64 + 60;
-/// Where the sockets are; whose turns do not matter.
+/// Node that holds the sockets. It makes no difference whether it owns the slots.
 const SOCKET_NODE: NodeId = NodeId(2);
 
-/// A connection at a home, whose record is in the first slot and whose rooms are in both.
+/// A connection whose record is in slot 0 and whose rooms are in both slots.
 struct TestSocket {
     pid: Bytes,
     record: RecoveryRecord,
@@ -51,7 +51,7 @@ impl TestSocket {
         self.last_write = Some(position);
     }
 
-    /// Its client comes back at another node, with what the last event said.
+    /// Recovers the client at another node, with the cursor of its last event.
     fn reconnect(&self, cluster: &mut TestCluster, slot: SlotNo, seen: Position) -> RecoveryStep {
         let record_owner = record_owner(NodeId(3), 99);
         let text = Bytes::from_static(b"offset");
@@ -101,7 +101,7 @@ fn renewed_record_outlives_epoch_chain_limit() {
     let mut seen = Position::default();
     let mut epochs = BTreeSet::new();
     for turn in 0..OWNER_CHANGES {
-        // The first of each slot's order comes and goes.
+        // Each slot's preferred node alternates between ready and not ready.
         let firsts = [0, 1].map(|slot| rendezvous(slot, all.iter().copied())[0]);
         let away = if turn % 2 == 0 { &firsts[..] } else { &[] };
         let ready = all.iter().copied().filter(|node| !away.contains(node));
@@ -137,7 +137,7 @@ fn renewed_record_outlives_epoch_chain_limit() {
         of(0),
         of(1)
     );
-    // It has missed two events.
+    // The client misses two events.
     cluster.emit(SOCKET_NODE, "quiet", OWNER_CHANGES, Bytes::new());
     cluster.emit(SOCKET_NODE, "busy", OWNER_CHANGES + 1, Bytes::new());
     let step = member.reconnect(&mut cluster, 0, seen);
@@ -146,7 +146,7 @@ fn renewed_record_outlives_epoch_chain_limit() {
     };
     assert_eq!(missed.len(), 2);
     assert_eq!(rooms.len(), 3);
-    // One whose record nobody wrote again cannot be recovered.
+    // A record that was never rewritten cannot be recovered.
     let step = idle.reconnect(&mut cluster, 0, seen);
     assert!(matches!(step, RecoveryStep::Unrecoverable), "{step:?}");
 }

@@ -1,4 +1,4 @@
-//! Requests go on as soon as an owner is known, without waiting for the next tick.
+//! Tests of failover, paused owners and idle detection.
 
 use bytes::Bytes;
 
@@ -52,14 +52,16 @@ fn pending_requests_resume_when_owner_is_known() {
         assert!(!has_joined(&cluster, at, 77));
         cluster.run_for(100);
     }
-    // Both were done within the tick in which the slot was opened.
+    // Both completed within the tick in which the slot was opened.
     assert!(has_joined(&cluster, at, 77));
     assert!(cluster.other_actions[&at].iter().any(response));
 }
 
-/// A cluster whose owner of slot 0 was stopped, with an event on its way to the follower; meanwhile
-/// another opened the slot and a client's record was put. Returns the stopped node, which is not
-/// among the others, and the request of the client, which comes back to it.
+/// Builds a cluster whose owner of slot 0 was paused with an event in flight to the follower.
+/// Meanwhile another node opened the slot and stored a client's record.
+///
+/// Returns the cluster without the paused node, that node, and the takeover request of the client
+/// reconnecting to it.
 fn paused() -> (TestCluster, (NodeId, Slots), SlotRequest) {
     let mut cluster = TestCluster::new(3, &settings());
     let owner = cluster.owner(0).unwrap();
@@ -117,7 +119,7 @@ fn paused_owner_does_not_report_record_lost() {
     );
 }
 
-/// When it goes on, its gossip takes all others for dead until it has heard of them again.
+/// After the pause, the node's gossip considers all peers dead until it hears from them again.
 #[test]
 fn paused_owner_without_peers_does_not_report_record_lost() {
     let (mut cluster, (owner, mut paused), take) = paused();
@@ -143,7 +145,7 @@ fn paused_owner_without_peers_does_not_report_record_lost() {
     );
 }
 
-/// A node that was stopped, and sees nobody for longer, is as any other that is cut off.
+/// A resumed node that sees no peers beyond the grace period behaves like any isolated node.
 #[test]
 fn paused_node_that_stays_isolated_continues_without_quorum() {
     let (mut cluster, (owner, mut paused), _) = paused();
@@ -166,7 +168,8 @@ fn paused_node_that_stays_isolated_continues_without_quorum() {
     );
 }
 
-/// Nor is it said of a client that what it missed cannot be known.
+/// A read from a position in the newer epoch is retried at the new owner instead of failing as
+/// invalid.
 #[test]
 fn paused_owner_does_not_reject_unknown_position() {
     let room = Bytes::from_static(b"a:0");
@@ -193,7 +196,8 @@ fn paused_owner_does_not_reject_unknown_position() {
     }
 }
 
-/// What it was opening when it was stopped, it does not open alone with an answer from before.
+/// A node that was paused while opening a slot must not finish alone, using responses from before
+/// the pause.
 #[test]
 fn paused_node_aborts_open_attempt() {
     let mut cluster = TestCluster::new(3, &settings());
@@ -205,7 +209,7 @@ fn paused_node_aborts_open_attempt() {
     cluster.emit(other, "a:0", 1, Bytes::new());
     cluster.nodes.insert(owner, away);
     cluster.mark_all_ready();
-    // It comes back and fetches what it lacks.
+    // The node returns and starts fetching the log.
     cluster.hold_filter = |message| matches!(message, SlotMessage::Fetched { .. });
     let is_of_0 = |it: &(NodeId, NodeId, SlotNo, SlotMessage)| (it.0, it.2) == (owner, 0);
     while !cluster.held.iter().any(is_of_0) {
@@ -226,7 +230,7 @@ fn paused_node_aborts_open_attempt() {
     assert!(cluster.nodes[&owner].snapshot(0).owned_epoch.is_none());
 }
 
-/// However many are told so, and however often they ask.
+/// The number of barrier entries does not grow with the number of denied requests.
 #[test]
 fn denials_share_one_barrier_entry() {
     let mut cluster = TestCluster::new(3, &settings());
@@ -257,7 +261,7 @@ fn node_is_idle_only_without_pending_work() {
     let mut cluster = TestCluster::new(3, &settings());
     let is_idle = |cluster: &TestCluster| cluster.nodes.values().all(Slots::is_idle);
     cluster.run_for(100);
-    // Until the next tick a node knows only that something has come.
+    // A node that has received a message counts as busy until its next tick.
     assert!((0..5).any(|_| {
         cluster.run_for(100);
         is_idle(&cluster)
@@ -268,7 +272,7 @@ fn node_is_idle_only_without_pending_work() {
     let node = cluster.nodes.get_mut(&owner).unwrap();
     node.request(78, 0, SlotRequest::Emit { room, id, payload }, now);
     assert!(!node.is_idle());
-    // The disk and the follower have not answered.
+    // The disk and the follower have not responded yet.
     node.tick(now);
     assert!(!node.is_idle());
     cluster.nodes.remove(&owner);
@@ -279,7 +283,8 @@ fn node_is_idle_only_without_pending_work() {
     }
 }
 
-/// After a partition heals, the side without a quorum may claim a higher epoch than the side with one.
+/// After a partition heals, the side without a quorum may claim a higher epoch than the side with
+/// one.
 #[test]
 fn higher_epoch_displaces_owner_only_with_quorum() {
     for quorum_committed in [false, true] {

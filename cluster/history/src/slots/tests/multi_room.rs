@@ -1,4 +1,5 @@
-//! Emits to many rooms, whose copies come one by one: a client in several of them has each once.
+//! Tests that a client in several rooms receives each multi-room emit once, although its copies are
+//! appended separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,16 +30,16 @@ impl TestRoom {
     }
 }
 
-/// A client and its socket, as a gateway keeps it.
+/// A client together with its socket's state in the gateway.
 struct Client {
     node: NodeId,
     record: RecoveryRecord,
     cursor: Cursor,
-    /// The cursor that came with the last event.
+    /// The cursor that came with the client's last event.
     offset: Cursor,
-    /// The emits of which the socket has a copy.
+    /// Ids of the emits of which the socket has received a copy.
     received_ids: BTreeSet<Bytes>,
-    /// What the client has, in order.
+    /// Ids of the events that the client has received, in order.
     received: Vec<Bytes>,
 }
 
@@ -61,7 +62,7 @@ impl Client {
         self.record.rooms.entry(room).or_insert((slot, start));
     }
 
-    /// Takes what its node was fed.
+    /// Processes the entries delivered to the client's node.
     fn receive(&mut self, cluster: &mut TestCluster) {
         let actions = cluster.other_actions.remove(&self.node).unwrap_or_default();
         for action in actions {
@@ -84,7 +85,7 @@ impl Client {
         }
     }
 
-    /// Its connection broke; it comes back to another node, or the same.
+    /// Reconnects to the given node and recovers.
     fn reconnect(&mut self, cluster: &mut TestCluster, at: NodeId) {
         self.node = at;
         let text = Bytes::from_static(b"offset");
@@ -136,8 +137,8 @@ fn emit_copy(cluster: &mut TestCluster, emit: usize, room: TestRoom) -> Position
     committed_position(cluster.request(NodeId(1), slot, SlotRequest::Emit { room, id, payload }))
 }
 
-/// Copies in any order and however late, while the client comes back time and again and joins more
-/// rooms: it has each emit that it was owed by any of its rooms, and none twice.
+/// Copies arrive in any order and arbitrarily late, while the client keeps reconnecting and joining
+/// rooms. It must receive every emit to any of its rooms exactly once.
 #[test]
 fn client_in_several_rooms_receives_each_emit_once() {
     for seed in 0..300 {
@@ -154,7 +155,7 @@ fn client_in_several_rooms_receives_each_emit_once() {
                 0 | 1 => client.reconnect(&mut cluster, NodeId(1 + rng.below(2))),
                 2 => client.join(&mut cluster, ROOMS[rng.below(4) as usize]),
                 _ => {
-                    // Mostly those of the first emits.
+                    // Prefer copies of the earliest emits.
                     let nth = rng.below(pending.len().min(6) as u64) as usize;
                     let (emit, room) = pending.remove(nth);
                     emit_copy(&mut cluster, emit, room);
@@ -181,7 +182,8 @@ fn client_in_several_rooms_receives_each_emit_once() {
     }
 }
 
-/// Of a long absence the second piece names what was in the first.
+/// In a long recovery, the second chunk lists the first chunk's entries as earlier copies. They
+/// must not count as received.
 #[test]
 fn copies_from_previous_chunk_are_still_replayed() {
     let mut cluster = TestCluster::new(2, &settings_with_chunk_entries(4));
@@ -199,7 +201,8 @@ fn copies_from_previous_chunk_are_still_replayed() {
     assert_eq!(client.received, all.collect::<Vec<_>>());
 }
 
-/// An owner names them without their payloads, and only to whoever reads on from behind them.
+/// The owner returns copies at or before the read position without payloads, and omits other
+/// earlier events.
 #[test]
 fn earlier_copies_are_returned_as_stubs() {
     let mut cluster = TestCluster::new(1, &settings());

@@ -1,11 +1,10 @@
-//! Reading a room's history.
+//! Tests of reading a room's history, and of the memory limit.
 
 use bytes::Bytes;
 
 use super::cluster::{TestCluster, committed_position, settings};
 use crate::slots::*;
 
-/// The entries may take so much memory.
 fn with_memory_limit(memory: u64) -> SlotSettings {
     let mut settings = settings();
     settings.limits.max_memory_bytes = memory;
@@ -17,7 +16,7 @@ fn read_room(cluster: &mut TestCluster, after: Option<Position>, limit: u32) -> 
     cluster.request(NodeId(1), 0, SlotRequest::ReadRoom { room, after, limit })
 }
 
-/// The ids that were read, and up to where.
+/// Returns the ids of the entries in a response, and the position up to which it read.
 fn ids_and_position(response: SlotResponse) -> (Vec<Bytes>, Position) {
     let SlotResponse::Entries { entries, up_to } = response else {
         panic!("{response:?}");
@@ -110,12 +109,11 @@ fn memory_limit_evicts_oldest_entries_across_rooms() {
         read_room(&mut cluster, Some(first), 9),
         SlotResponse::Invalid
     );
-    // It goes on all the same.
+    // Appends still succeed.
     emit(&mut cluster, 10);
 }
 
-/// Small events, of which most is what each costs besides its payload; at the owner and at the
-/// follower, whose copies are bounded as well.
+/// Uses small events, whose memory is mostly overhead, and checks both the owner and the follower.
 #[test]
 fn reported_memory_nears_limit_before_eviction() {
     const MEMORY: u64 = 30_000;

@@ -1,7 +1,7 @@
-//! Encoding of each type of field.
+//! Wire encoding of each field type.
 //!
-//! `fields!` and `kinds!` name the fields of structures and of enumerations once: for both directions,
-//! and for tests, which try arbitrary values of them.
+//! The `fields!` and `kinds!` macros list the fields of a struct or enum once, and generate its
+//! encoder, its decoder and a proptest strategy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::slots::{
     SnapshotKey, StoredRecord,
 };
 
-/// What is still to be read.
+/// The input that remains to be decoded.
 pub(in crate::slots) struct WireReader(pub(in crate::slots) Bytes);
 
-/// Something that can be written and read again.
+/// A value with a wire encoding.
 pub(in crate::slots) trait WireField: Sized {
-    /// The bytes that each takes at least.
+    /// Lower bound on the encoded size, used to validate list lengths.
     const MIN_ENCODED_LEN: usize = 1;
 
     fn write_to(&self, out: &mut BytesMut);
@@ -57,14 +57,14 @@ impl WireField for u64 {
         out.put_u64(*self);
     }
 
-    /// Something that is counted, so that sums cannot overflow.
+    /// Rejects values above `MAX_SEQ`, so that sums of counters cannot overflow.
     fn read_from(input: &mut WireReader) -> Option<Self> {
         let number = input.0.try_get_u64().ok()?;
         (number <= MAX_SEQ).then_some(number)
     }
 }
 
-/// A number that is only compared.
+/// A `u64` that is only compared, never added to, and so may have any value.
 struct OpaqueU64(u64);
 
 impl WireField for OpaqueU64 {
@@ -129,7 +129,7 @@ impl<T: WireField> WireField for Vec<T> {
         self.iter().for_each(|value| value.write_to(out));
     }
 
-    /// A count that the rest has no room for is refused before anything is allocated.
+    /// Rejects a count that the remaining input cannot hold, before allocating.
     fn read_from(input: &mut WireReader) -> Option<Self> {
         let count = input.0.try_get_u32().ok()? as usize;
         if count > input.0.len() / T::MIN_ENCODED_LEN {
@@ -179,7 +179,7 @@ impl<K: WireField + Ord, V: WireField> WireField for BTreeMap<K, V> {
         }
     }
 
-    /// Keys rise: there is one way to write a map.
+    /// Requires strictly ascending keys, so that a map has one encoding.
     fn read_from(input: &mut WireReader) -> Option<Self> {
         let pairs = Vec::<(K, V)>::read_from(input)?;
         let rises = pairs.windows(2).all(|pair| pair[0].0 < pair[1].0);
@@ -193,7 +193,7 @@ impl<T: WireField + Ord> WireField for BTreeSet<T> {
         self.iter().for_each(|value| value.write_to(out));
     }
 
-    /// Values ascend, so that a set has one encoding.
+    /// Requires strictly ascending values, so that a set has one encoding.
     fn read_from(input: &mut WireReader) -> Option<Self> {
         let values = Vec::<T>::read_from(input)?;
         let ascends = values.is_sorted_by(|a, b| a < b);
@@ -213,7 +213,8 @@ impl<T: WireField> WireField for Arc<T> {
     }
 }
 
-/// Structures whose fields follow one another, and the bytes that they take at least.
+/// Implements `WireField` for structs, given each one's minimum encoded size and its fields in wire
+/// order.
 macro_rules! fields {
     ($($of:ident $least:literal { $($field:ident),* })*) => {
         $(impl WireField for $of {
@@ -239,11 +240,12 @@ macro_rules! fields {
     };
 }
 
-/// Enumerations: a byte for the kind, then the fields of that.
+/// Implements `WireField` for enums: a kind byte, then the variant's fields.
 macro_rules! kinds {
     ($($of:ident { $($kind:literal => $name:ident { $($field:ident),* },)* })*) => {
         $(impl $of {
-            /// None if the kind is not known, some of none if the rest is not it.
+            /// Decodes a variant. Returns `None` for an unknown kind, and `Some(None)` for
+            /// malformed fields.
             fn take_kind(kind: u8, input: &mut WireReader) -> Option<Option<Self>> {
                 match kind {
                     $($kind => {
@@ -356,8 +358,8 @@ impl WireField for RosterId {
     }
 }
 
-/// Marks a [`QuorumBasis`] as agreed. A version without agreed rosters reads the number as the size
-/// of the cluster, finds no quorum for it, and so keeps no epoch behind the voters' backs.
+/// Marks a [`QuorumBasis`] as agreed. A version without agreed rosters reads the number as the
+/// cluster size and finds no quorum for it, so it cannot quorum-commit an epoch without the voters.
 const AGREED_FLAG: u64 = 1 << 61;
 
 impl WireField for QuorumBasis {
@@ -402,8 +404,8 @@ impl WireField for EpochChain {
         self.0.write_to(out);
     }
 
-    /// Epochs and their starts rise, and start at 1: whatever is worked out from a chain relies on
-    /// it.
+    /// Requires ascending epochs whose start numbers are at least 1 and never decrease. All chain
+    /// arithmetic relies on that.
     fn read_from(input: &mut WireReader) -> Option<Self> {
         let epochs = Vec::<(EpochId, u64)>::read_from(input)?;
         let rises = |pair: &[(EpochId, u64)]| pair[0].0 < pair[1].0 && pair[0].1 <= pair[1].1;

@@ -1,5 +1,5 @@
-//! Tests of messages as bytes: what is written is read again; nothing else is, and nothing makes it
-//! panic.
+//! Tests of the wire encoding: messages round-trip, malformed input is rejected, and decoding never
+//! panics.
 
 use proptest::prelude::{ProptestConfig, Strategy, any, proptest};
 use proptest::{collection, prop_assert_eq};
@@ -35,7 +35,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_do_not_panic(kind in 0..30_u8, bytes in collection::vec(any::<u8>(), 0..60)) {
         let read = SlotMessage::decode([&[0, kind], &bytes[..]].concat().into());
-        // One way to write each: what is read is written the same.
+        // The encoding is canonical: whatever decodes must re-encode to the same bytes.
         if let Ok(Some((slot, message))) = read {
             prop_assert_eq!(&message.encode(slot)[2..], &bytes[..]);
         }

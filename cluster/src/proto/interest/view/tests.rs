@@ -14,7 +14,6 @@ fn keys(rooms: &[u64]) -> Vec<RoomKey> {
     rooms.iter().copied().map(RoomKey).collect()
 }
 
-/// The mark after joins of these rooms.
 fn summary_after_joins(rooms: &[u64]) -> InterestSummary {
     let joins = rooms
         .iter()
@@ -38,17 +37,17 @@ fn apply_frame(view: &mut PeerInterest, frame: ControlFrame, now_ms: u64) {
     }
 }
 
-/// Tells a snapshot in one part.
+/// Delivers a snapshot in a single part.
 fn full_snapshot(view: &mut PeerInterest, seq: u64, rooms: &[u64]) {
     view.on_snapshot(seq, rooms.len() as u32, true, true, &keys(rooms), 0);
 }
 
-/// Begins one of so many rooms.
+/// Delivers the first part of a snapshot of `total` rooms.
 fn first_part(view: &mut PeerInterest, seq: u64, total: u32, rooms: &[u64]) {
     view.on_snapshot(seq, total, true, false, &keys(rooms), 0);
 }
 
-/// Ends it.
+/// Delivers the last part of a snapshot.
 fn last_part(view: &mut PeerInterest, seq: u64, total: u32, rooms: &[u64]) {
     view.on_snapshot(seq, total, false, true, &keys(rooms), 0);
 }
@@ -61,7 +60,7 @@ fn snapshot_applies_with_its_last_part() {
     last_part(&mut view, 5, 3, &[3]);
     assert_eq!((view.is_synced(), view.ackable_seq()), (true, Some(5)));
     assert!(view.has_any_room(&keys(&[9, 3])) && !view.has_any_room(&keys(&[9])));
-    // A second one replaces it, and until it is whole the first stays.
+    // A second snapshot replaces the first only once it is complete.
     first_part(&mut view, 8, 2, &[4]);
     assert_eq!(view.ackable_seq(), Some(5));
     last_part(&mut view, 8, 2, &[5]);
@@ -72,10 +71,10 @@ fn snapshot_applies_with_its_last_part() {
 #[test]
 fn inconsistent_snapshot_parts_are_rejected() {
     let parts: [(u64, u32, &[u64]); 4] = [
-        (6, 3, &[3]),    // of another snapshot
-        (5, 4, &[3]),    // of another size
-        (5, 3, &[2]),    // a room twice
-        (5, 3, &[3, 4]), // a room too many
+        (6, 3, &[3]),    // wrong sequence number
+        (5, 4, &[3]),    // wrong total
+        (5, 3, &[2]),    // duplicate room
+        (5, 3, &[3, 4]), // too many rooms
     ];
     for (seq, total, rooms) in parts {
         let mut view = view();
@@ -90,9 +89,9 @@ fn inconsistent_snapshot_parts_are_rejected() {
 #[test]
 fn inconsistent_delta_invalidates_view() {
     let joins: [(u64, u64); 3] = [
-        (2, 9), // a change is missing
-        (0, 9), // a change came twice
-        (1, 1), // joins what is joined
+        (2, 9), // missing change
+        (0, 9), // repeated change
+        (1, 1), // duplicate join
     ];
     for (from, room) in joins {
         let mut view = view();
@@ -115,7 +114,7 @@ fn resync_is_requested_at_most_once_a_second() {
     view.invalidate();
     assert!(!view.is_resync_due(999) && view.is_resync_due(1000));
     view.on_resync_sent(1000);
-    // Nothing comes of it.
+    // No snapshot arrives.
     view.tick(3999);
     assert!(!view.is_resync_due(3999));
     view.tick(4000);
@@ -184,8 +183,7 @@ fn stalled_stream_invalidates_view() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Whatever is joined and left between whatever is read, a view that has read everything is
-    /// exact, and one that acknowledges something has just that.
+    /// For any interleaving of joins, leaves and reads, a view that has read all frames is exact.
     #[test]
     fn view_converges_to_its_feed(steps in collection::vec((0..4_u8, 0..8_u64), 1..200)) {
         let mut own = LocalInterest::new(3, InterestLimits::SMALL, Rules::default());
@@ -212,8 +210,7 @@ proptest! {
         prop_assert_eq!(view.summary, own.summary());
     }
 
-    /// No frame that decodes makes a view panic, and none makes it claim to be in step with what
-    /// nobody sent as a whole.
+    /// No decodable frame makes a view panic, or claim to be synced without a complete snapshot.
     #[test]
     fn arbitrary_frames_never_panic(
         frames in collection::vec((any::<bool>(), any::<[bool; 2]>(), 0..6_u64, 0..6_u32), 0..40),

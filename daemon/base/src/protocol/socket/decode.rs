@@ -1,57 +1,57 @@
-//! The text of a message taken apart into its packet.
+//! Decoding of Socket.IO packets from Engine.IO messages.
 
 use super::super::DecodeError;
 use super::super::json::{self, Tokens};
 use super::event::event_name;
 use super::{MAX_ACK_ID, MAX_ATTACHMENTS};
 
-/// What a packet is for.
+/// Type of a Socket.IO packet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Kind {
-    /// Asks for, or grants, a place in a namespace.
+    /// Requests or confirms a connection to a namespace.
     Connect,
     /// Leaves a namespace.
     Disconnect,
     /// Carries an event.
     Event,
-    /// Answers an event.
+    /// Acknowledges an event.
     Ack,
-    /// Refuses a place in a namespace.
+    /// Rejects a connection to a namespace.
     ConnectError,
-    /// An event whose attachments follow.
+    /// An event followed by binary attachments.
     BinaryEvent,
-    /// An answer whose attachments follow.
+    /// An acknowledgement followed by binary attachments.
     BinaryAck,
 }
 
 impl Kind {
-    /// Whether binary packets follow this one.
+    /// Returns whether binary attachments follow this packet.
     pub fn is_binary(self) -> bool {
         matches!(self, Self::BinaryEvent | Self::BinaryAck)
     }
 }
 
-/// One Socket.IO packet from a client, its payload still as written.
+/// A Socket.IO packet from a client, with its payload unparsed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Packet<'a> {
-    /// What the packet is for.
+    /// Packet type.
     pub kind: Kind,
-    /// Where it belongs; `/` if the client named none.
+    /// Target namespace, or `/` if the client named none.
     pub namespace: &'a str,
-    /// Which acknowledgement it asks for, or is.
+    /// Acknowledgement id that an event requests or an ACK refers to.
     pub id: Option<u64>,
-    /// How many binary packets complete it: at least one for a binary kind, else none.
+    /// Number of binary attachments that follow. Non-zero exactly for the binary packet types.
     pub attachments: usize,
-    /// The JSON, checked for syntax and for the shape that the kind demands.
+    /// JSON payload, validated for syntax and for the shape that the packet type requires.
     pub data: Option<&'a str>,
 }
 
-/// Reads the text of one message: what follows the `4` of Engine.IO.
+/// Decodes a Socket.IO packet from the text after Engine.IO's `4` prefix.
 ///
 /// # Errors
 ///
-/// Whatever the text violates; see [`DecodeError`]. Placeholders are not looked at: that is
-/// [`check_placeholders`](super::check_placeholders).
+/// Any [`DecodeError`] that applies. Placeholders are not checked; use
+/// [`check_placeholders`](super::check_placeholders) for that.
 pub fn decode(text: &str) -> Result<Packet<'_>, DecodeError> {
     let (envelope, attachments) = split(text)?;
     let data = Some(envelope.data).filter(|data| !data.is_empty());
@@ -66,29 +66,29 @@ pub fn decode(text: &str) -> Result<Packet<'_>, DecodeError> {
     })
 }
 
-/// What stands before a packet's payload.
+/// The header fields of a packet, with its payload unvalidated.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Envelope<'a> {
-    /// What the packet is for.
+    /// Packet type.
     pub kind: Kind,
-    /// Where it belongs.
+    /// Target namespace.
     pub namespace: &'a str,
-    /// Which acknowledgement it asks for, or is.
+    /// Acknowledgement id that an event requests or an ACK refers to.
     pub id: Option<u64>,
-    /// The payload as written, unchecked.
+    /// Raw payload. Not validated.
     pub data: &'a str,
 }
 
-/// Reads only what stands before the payload, of a packet whose sender is trusted.
+/// Decodes only the header of a packet from a trusted sender.
 ///
 /// # Errors
 ///
-/// What [`decode`] finds wrong with that part.
+/// The errors that [`decode`] returns for an invalid header.
 pub fn envelope(text: &str) -> Result<Envelope<'_>, DecodeError> {
     split(text).map(|(envelope, _)| envelope)
 }
 
-/// The envelope, and how many attachments it announces.
+/// Splits a packet into its envelope and its attachment count.
 fn split(text: &str) -> Result<(Envelope<'_>, usize), DecodeError> {
     let (kind, rest) = split_kind(text)?;
     let (attachments, rest) = match kind.is_binary() {

@@ -1,7 +1,7 @@
-//! Socket.IO packets on their way to clients, ready as frames.
+//! Encoding of server-to-client Socket.IO packets as frames.
 //!
-//! Arguments and data are raw JSON: the caller's word is taken that they are valid, one value each,
-//! and that placeholders in them count up to the number of attachments.
+//! Arguments and data are raw JSON. The caller must ensure that each is one valid value, and that
+//! its placeholders match the attachments.
 
 use std::{borrow::Cow, fmt::Write};
 
@@ -11,8 +11,8 @@ use serde_json::value::RawValue;
 use super::super::frame::Frame;
 use super::super::json;
 
-/// Grants a place in a namespace under the socket id `sid`; `pid` is the secret that lets the
-/// client recover the connection, where that is on offer.
+/// Encodes a CONNECT reply with the socket id `sid`. `pid` is the secret with which the client can
+/// recover the connection, if recovery is enabled.
 pub fn connect(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
     let (namespace, comma) = namespace_prefix(namespace);
     let sid = json::quote(sid);
@@ -31,8 +31,7 @@ pub fn connect(namespace: &str, sid: &str, pid: Option<&str>) -> Frame {
     }
 }
 
-/// Refuses a place in a namespace for good: the client will not try again by itself. `data` is raw
-/// JSON.
+/// Encodes a CONNECT_ERROR. The client does not retry after it. `data` is raw JSON.
 pub fn connect_error(namespace: &str, message: &str, data: Option<&str>) -> Frame {
     let (namespace, comma) = namespace_prefix(namespace);
     let message = json::quote(message);
@@ -49,13 +48,13 @@ pub fn connect_error(namespace: &str, message: &str, data: Option<&str>) -> Fram
     ])
 }
 
-/// Takes a client out of a namespace; it will not come back by itself.
+/// Encodes a DISCONNECT from a namespace. The client does not reconnect after it.
 pub fn disconnect(namespace: &str) -> Frame {
     let (namespace, comma) = namespace_prefix(namespace);
     Frame::from_parts(&["41", namespace, comma])
 }
 
-/// The answer to the event that asked for acknowledgement `id`, framed like an event.
+/// Encodes the acknowledgement `id` as a text frame followed by one frame per attachment.
 pub fn encode_ack(namespace: &str, id: u64, args: &[&str], attachments: &[Bytes]) -> Vec<Frame> {
     let start = header(['3', '6'], namespace, Some(id), attachments.len(), 0);
     let text = Frame::from_parts(&[&start, "[", &args.join(","), "]"]);
@@ -65,13 +64,13 @@ pub fn encode_ack(namespace: &str, id: u64, args: &[&str], attachments: &[Bytes]
         .collect()
 }
 
-/// The text of an event's packet as Socket.IO writes it, without Engine.IO's type before it. `data` is
-/// the JSON array of name and arguments, with placeholders for so many attachments.
+/// Returns the Socket.IO text of an event packet, without the Engine.IO type prefix. `data` is the
+/// JSON array of name and arguments, with placeholders for `attachments` attachments.
 pub fn event_text(namespace: &str, id: Option<u64>, attachments: usize, data: &str) -> String {
     text(['2', '5'], namespace, id, attachments, data)
 }
 
-/// The same of an acknowledgement.
+/// Returns the Socket.IO text of an acknowledgement packet, like `event_text`.
 pub fn ack_text(namespace: &str, id: u64, attachments: usize, data: &str) -> String {
     text(['3', '6'], namespace, Some(id), attachments, data)
 }
@@ -88,16 +87,16 @@ fn text(
     text + data
 }
 
-/// An event encoded up to its last argument, for those that differ in nothing else: a text frame, then one
-/// binary frame per attachment. Clients refuse more than [`MAX_ATTACHMENTS`](super::MAX_ATTACHMENTS).
+/// A pre-encoded event to which a different last argument can be appended for each recipient.
 ///
-/// A recoverable event ends, for each socket, in that socket's own offset. The rest is encoded
-/// once; [`EventTemplate::frames`] only puts texts side by side, and attachments are shared.
+/// A recoverable event ends in each socket's own offset. Everything else is encoded once:
+/// [`EventTemplate::frames`] only concatenates strings, and attachments are shared. Clients reject
+/// more than [`MAX_ATTACHMENTS`](super::MAX_ATTACHMENTS) attachments.
 #[derive(Clone, Debug)]
 pub struct EventTemplate {
-    /// All of the text packet up to where a comma and the trailer, or the bracket, belong.
+    /// The text packet without its trailer and closing bracket.
     prefix: String,
-    /// Where the JSON begins in it.
+    /// Byte offset in `prefix` at which the JSON array starts.
     json_offset: usize,
     /// One binary frame per attachment.
     attachments: Vec<Frame>,
@@ -105,12 +104,12 @@ pub struct EventTemplate {
 }
 
 impl EventTemplate {
-    /// Encodes an event without an id.
+    /// Encodes an event that does not request an acknowledgement.
     pub fn new(namespace: &str, name: &str, args: &[&str], attachments: &[Bytes]) -> Self {
         Self::with_id(namespace, None, name, args, attachments)
     }
 
-    /// Encodes an event that asks for an acknowledgement, if it has an id.
+    /// Encodes an event that requests an acknowledgement if `id` is set.
     pub fn with_id(
         namespace: &str,
         id: Option<u64>,
@@ -138,7 +137,7 @@ impl EventTemplate {
         }
     }
 
-    /// The event with `trailer` (raw JSON) as its last argument, or as it is.
+    /// Returns the event's frames, appending `trailer` (raw JSON) as the last argument if given.
     pub fn frames(&self, trailer: Option<&str>) -> Vec<Frame> {
         let (comma, trailer) = trailer.map_or(("", ""), |trailer| (",", trailer));
         let text = Frame::from_parts(&[&self.prefix, comma, trailer, "]"]);
@@ -146,7 +145,8 @@ impl EventTemplate {
         [text].into_iter().chain(attachments).collect()
     }
 
-    /// The name and the arguments again, as they were given: here no bound for clients holds.
+    /// Decodes the name and arguments back from the template. The limits for client input do not
+    /// apply.
     pub fn event(&self) -> (String, Vec<Box<RawValue>>) {
         let items = format!("{}]", &self.prefix[self.json_offset..]);
         let read = serde_json::from_str::<Vec<Box<RawValue>>>(&items);
@@ -157,20 +157,20 @@ impl EventTemplate {
         (name.unwrap_or_default(), items.collect())
     }
 
-    /// The bytes that placeholders in the arguments stand for.
+    /// Returns copies of the event's binary attachments.
     pub fn attachments(&self) -> impl Iterator<Item = Bytes> {
         let attachments = self.attachments.iter();
         attachments.map(|frame| Bytes::copy_from_slice(frame.payload()))
     }
 
-    /// Whether the last item, the name if there is no argument, is a string: a client that was
-    /// given a pid would keep it as its offset.
+    /// Returns whether the last argument, or the name if there are no arguments, is a string. A
+    /// client that has a `pid` would store that string as its recovery offset.
     pub fn ends_in_string(&self) -> bool {
         self.ends_in_string
     }
 }
 
-/// A namespace as it stands in a packet, and what follows it; nothing for the main one.
+/// Returns the namespace and its trailing comma as written in a packet. Both are empty for `/`.
 fn namespace_prefix(namespace: &str) -> (&str, &str) {
     match namespace {
         "/" => ("", ""),
@@ -178,7 +178,8 @@ fn namespace_prefix(namespace: &str) -> (&str, &str) {
     }
 }
 
-/// All that comes before the JSON, with room for `more` bytes. `kinds` are the types without and with attachments.
+/// Encodes the part of a packet before its JSON, reserving `extra_capacity` more bytes. `kinds`
+/// holds the packet types without and with attachments.
 fn header(
     kinds: [char; 2],
     namespace: &str,
@@ -186,13 +187,13 @@ fn header(
     attachments: usize,
     extra_capacity: usize,
 ) -> String {
-    /// Room for the types and numbers, as a rule.
+    /// Typical space needed for the packet types, attachment count and id.
     const HEADER_OVERHEAD: usize = 12;
     let (namespace, comma) = namespace_prefix(namespace);
     let mut header = String::with_capacity(HEADER_OVERHEAD + namespace.len() + extra_capacity);
     header.push('4');
     header.push(kinds[usize::from(attachments > 0)]);
-    // Memory takes all.
+    // Writing to a `String` cannot fail.
     if attachments > 0 {
         let _ = write!(header, "{attachments}-");
     }

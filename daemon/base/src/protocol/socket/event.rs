@@ -1,4 +1,4 @@
-//! The payloads of events and acknowledgements taken apart, down to their items and no further.
+//! Splits the payloads of events and acknowledgements into their top-level items.
 
 use std::borrow::Cow;
 
@@ -8,21 +8,21 @@ use super::super::DecodeError;
 use super::super::json::{self, Token, Tokens};
 use super::RESERVED_NAMES;
 
-/// An event taken apart, its arguments as written.
+/// An event's name and its unparsed arguments.
 #[derive(Clone, Debug)]
 pub struct Event<'a> {
-    /// The first item: a string without its quotes and escapes, or a number as written.
+    /// Event name: an unescaped string, or a number as the client wrote it.
     pub name: Cow<'a, str>,
-    /// All other items.
+    /// Arguments, as raw JSON.
     pub args: Vec<&'a RawValue>,
 }
 
-/// Takes the payload of an EVENT apart, `["name", arg, …]`, without parsing the arguments.
+/// Splits the payload of an EVENT, `["name", arg, …]`, without parsing the arguments.
 ///
 /// # Errors
 ///
 /// [`DecodeError::Json`], [`DecodeError::Depth`], [`DecodeError::EventData`] or
-/// [`DecodeError::ReservedName`]; none for what [`decode`](super::decode()) let through.
+/// [`DecodeError::ReservedName`]. Never fails on data that [`decode`](super::decode()) accepted.
 pub fn event(data: &str) -> Result<Event<'_>, DecodeError> {
     let mut args = json::array_items(data, DecodeError::EventData)?;
     if args.is_empty() {
@@ -32,17 +32,17 @@ pub fn event(data: &str) -> Result<Event<'_>, DecodeError> {
     Ok(Event { name, args })
 }
 
-/// Takes the payload of an ACK apart, without parsing the arguments.
+/// Splits the payload of an ACK into its unparsed arguments.
 ///
 /// # Errors
 ///
-/// [`DecodeError::Json`], [`DecodeError::Depth`] or [`DecodeError::AckData`]; none for what
-/// [`decode`](super::decode()) let through.
+/// [`DecodeError::Json`], [`DecodeError::Depth`] or [`DecodeError::AckData`]. Never fails on data
+/// that [`decode`](super::decode()) accepted.
 pub fn args(data: &str) -> Result<Vec<&RawValue>, DecodeError> {
     json::array_items(data, DecodeError::AckData)
 }
 
-/// Reads the first item of an event as its name.
+/// Validates the first item of an event and returns it as the event name.
 pub(super) fn event_name(item: Option<Token<'_>>) -> Result<Cow<'_, str>, DecodeError> {
     let name = match item {
         Some(Token::Text(quoted)) => json::unquote(quoted).ok_or(DecodeError::EventData)?,

@@ -1,24 +1,25 @@
-//! Placeholders: where the attachments of a binary packet belong in its JSON.
+//! Validation and replacement of the placeholders that mark binary attachments in a packet's JSON.
 
 use bytes::Bytes;
 
 use super::super::DecodeError;
 use super::super::json::{self, Container, Token, Tokens};
 
-/// Fails unless every placeholder in `data`, however deep, stands for one of the packet's
-/// attachments: `{"_placeholder":true,"num":n}` with an integer `0 ≤ n < attachments`.
+/// Checks that every placeholder in `data`, at any depth, refers to an attachment of the packet:
+/// `{"_placeholder":true,"num":n}` with an integer `0 ≤ n < attachments`.
 ///
-/// The rules are those of the reference's `reconstructPacket`: an attachment may be named twice or
-/// not at all, other keys beside the two do no harm, and a packet without attachments is not
-/// binary, so what looks like a placeholder in it is plain data. Stricter than there:
-/// `num` is written in digits only (JavaScript also takes `1.0`, and `0.5` as a hole), placeholders
-/// inside placeholders count too, and where a key is repeated each of its values must be legal,
-/// since readers disagree about which one holds.
+/// Follows the reference implementation's `reconstructPacket`: an attachment may be referenced
+/// twice or never, extra keys are ignored, and in a packet without attachments anything that looks
+/// like a placeholder is plain data. It is stricter in three ways:
+///
+/// - `num` must be plain digits. JavaScript also accepts `1.0`, and treats `0.5` as a hole.
+/// - Placeholders nested in other placeholders are checked too.
+/// - If a key is repeated, all its values must be valid, since parsers disagree on which one wins.
 ///
 /// # Errors
 ///
-/// [`DecodeError::Placeholder`]; [`DecodeError::Json`] or [`DecodeError::Depth`] for what
-/// [`decode`](super::decode()) would not have let through.
+/// [`DecodeError::Placeholder`], or [`DecodeError::Json`] or [`DecodeError::Depth`] for data that
+/// [`decode`](super::decode()) would have rejected.
 pub fn check_placeholders(data: &str, attachments: usize) -> Result<(), DecodeError> {
     json::validate(data)?;
     if attachments == 0 {
@@ -32,16 +33,16 @@ pub fn check_placeholders(data: &str, attachments: usize) -> Result<(), DecodeEr
     }
 }
 
-/// `data` with what `show` makes of an attachment in the place of each placeholder for it, and all
-/// else as it was written; so are placeholders for which it makes nothing. Both are JSON texts, as is the
-/// answer.
+/// Replaces each placeholder in the JSON `data` with the JSON that `render` returns for its
+/// attachment. Everything else is copied verbatim, including placeholders for which `render`
+/// returns `None`.
 pub fn replace_placeholders(
     data: &str,
     attachments: &[Bytes],
     mut render: impl FnMut(&Bytes) -> Option<String>,
 ) -> String {
     let mut filled = String::with_capacity(data.len());
-    // Where each object and array that is open begins in it.
+    // Offset in `filled` at which each open object or array starts.
     let mut open_offsets = Vec::new();
     let mut scanner = PlaceholderScanner::new(attachments.len());
     let (mut tokens, mut copied) = (Tokens::new(data), 0);
@@ -67,7 +68,7 @@ pub fn replace_placeholders(
     filled
 }
 
-/// The objects and arrays that are open at a place of a valid text.
+/// Tracks the open objects and arrays while the tokens of valid JSON are scanned for placeholders.
 struct PlaceholderScanner {
     attachments: usize,
     open: Vec<OpenContainer>,
@@ -79,7 +80,7 @@ impl PlaceholderScanner {
         Self { attachments, open }
     }
 
-    /// Goes past a token; returns the object or array that it ends.
+    /// Consumes one token, and returns the container that it closes, if any.
     fn step(&mut self, token: Token<'_>) -> Option<OpenContainer> {
         match (token, self.open.last_mut()) {
             (Token::Open(container), parent) => {
@@ -100,16 +101,16 @@ impl PlaceholderScanner {
     }
 }
 
-/// An object or array that has begun and not ended.
+/// An object or array whose end has not been reached yet.
 struct OpenContainer {
     container: Container,
-    /// What the next string or value is.
+    /// Role of the next string or value.
     next: Expected,
-    /// Saw `"_placeholder":true`.
+    /// Whether `"_placeholder":true` was seen.
     is_placeholder: bool,
-    /// Whether every `num` seen so far names an attachment; none if there was no `num`.
+    /// Whether every `num` so far refers to an attachment. `None` if there was no `num`.
     nums_valid: Option<bool>,
-    /// The last `num`, which counts where there are several, as in JavaScript.
+    /// The last `num`, which wins if the key is repeated, as in JavaScript.
     num: Option<usize>,
 }
 
@@ -149,7 +150,7 @@ impl OpenContainer {
         };
     }
 
-    /// Takes note of a value: its text, or none for an object or array.
+    /// Records a value. `text` is `None` for an object or array.
     fn on_value(&mut self, text: Option<&str>, attachments: usize) {
         match self.next {
             Expected::Flag => self.is_placeholder |= text == Some("true"),
@@ -166,7 +167,7 @@ impl OpenContainer {
         self.is_placeholder && self.nums_valid != Some(true)
     }
 
-    /// The number of the attachment whose place this is, if it is a placeholder.
+    /// Returns the index of the referenced attachment, if this object is a placeholder.
     fn attachment_index(&self) -> Option<usize> {
         self.num.filter(|_| self.is_placeholder)
     }
@@ -305,7 +306,7 @@ mod tests {
         }
     }
 
-    /// The same rule, over a tree.
+    /// Reference implementation of the placeholder check, on a parsed tree.
     fn is_valid_tree(value: &Value, attachments: u64) -> bool {
         match value {
             Value::Array(items) => items.iter().all(|item| is_valid_tree(item, attachments)),

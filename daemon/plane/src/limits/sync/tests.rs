@@ -23,7 +23,7 @@ fn clustered_limits() -> Limits {
     limits
 }
 
-/// One exchange between two nodes.
+/// Runs one sync in each direction.
 fn sync_pair(a: &Limits, b: &Limits, now_ms: u64) {
     for (from, to) in [(a, b), (b, a)] {
         for (key, parts) in from.take_unsynced(now_ms) {
@@ -118,7 +118,7 @@ fn limit_applies_across_nodes() {
     assert_eq!(passed(&b, 9, T0 + 1_100), 3);
     sync_pair(&a, &b, T0 + 1_100);
     assert_eq!(passed(&a, 9, T0 + 1_200), 0);
-    // A minute after its last hit what `a` had counted leaves the window, and no more.
+    // A minute after its last hit, only `a`'s own count leaves the window.
     assert_eq!(passed(&a, 9, T0 + 61_000), 6);
     sync_pair(&a, &b, T0 + 61_000);
     assert_eq!(passed(&b, 9, T0 + 61_000), 0);
@@ -153,7 +153,7 @@ fn remote_hits_are_stored_only_for_local_keys_until_expiry() {
     assert_eq!(limits.0.events.len(), 0);
     assert_eq!(passed(&limits, 1, T0), 1);
     limits.apply_remote_counts(b"eann", &[(90_000, 10)], T0);
-    // Nothing honest ends so late: the clock was set back.
+    // An expiry this late means that the clock was set back, so it is ignored.
     assert_eq!(passed(&limits, 1, T0), 1);
     limits.apply_remote_counts(b"eann", &[(60_000, 10)], T0 + 50_000);
     for _ in 0..16 {
@@ -200,7 +200,7 @@ fn subscriptions_are_refreshed_before_expiry_and_withdrawn_at_zero() {
     assert_eq!(limits.0.subscriptions.users(), 0);
 }
 
-/// What the others told is not told again by itself, so it must outlive a short leave.
+/// Peers do not resend unchanged counts at once, so those must outlive a brief unsubscribe.
 #[test]
 fn remote_subscriptions_survive_a_brief_unsubscribe() {
     let limits = clustered_limits();
@@ -214,7 +214,7 @@ fn remote_subscriptions_survive_a_brief_unsubscribe() {
 }
 
 proptest! {
-    /// The bound that is documented: the limit, and what came since the last exchange.
+    /// Checks the documented bound: the limit plus the hits since the last sync.
     #[test]
     fn overshoot_is_bounded_by_hits_since_last_sync(
         steps in proptest::collection::vec((0..3_usize, 0..2_000_u64), 1..200),
@@ -238,7 +238,7 @@ proptest! {
     }
 }
 
-/// One exchange between all; says which of them count the key, and so were told.
+/// Syncs all nodes. Returns which of them count the key, and therefore received the others' counts.
 fn sync_all(nodes: &[Limits; 3], now_ms: u64) -> [bool; 3] {
     let counts = |node: &Limits| -> Vec<(u32, u32)> {
         let parts = |window: &mut SlidingWindow| window.hits_by_ttl(now_ms).collect();

@@ -8,7 +8,8 @@ use super::message::SyncError;
 use crate::{clock::now_ms, relay::Relay, shard::target::EndedSessionOwners};
 
 impl Relay {
-    /// Starts to merge records in a task of its own, so that no stored change is left without its effects.
+    /// Starts to merge records in a task of its own, so that no stored change is left without its
+    /// effects.
     pub(super) fn apply_records(
         &self,
         records: Vec<ReplicatedRecord>,

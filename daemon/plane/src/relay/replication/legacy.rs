@@ -1,5 +1,6 @@
-//! Peers of releases that do not replicate. They take single sessions and lists of revocations, and nothing
-//! else. They cannot list their sessions: `relay/sessions.rs` asks them for each one that a client presents.
+//! Peers of releases that do not replicate. They take single sessions and lists of revocations, and
+//! nothing else. They cannot list their sessions: `relay/sessions.rs` asks them for each one that a
+//! client presents.
 
 use tidings_storage::ReplicatedRecord;
 
@@ -12,7 +13,7 @@ use crate::{
     },
 };
 
-/// How much earlier than the previous resend the next one begins. Covers pushes in flight and steps of the clock.
+/// Overlap between consecutive resends. Covers pushes in flight and clock steps.
 const OVERLAP_MS: u64 = 60_000;
 
 /// Number of revocations that are examined for one request.
@@ -38,7 +39,8 @@ impl Relay {
         Ok(())
     }
 
-    /// Sends the revocations that this node has learned of since `since_ms`, and advances that time.
+    /// Sends the revocations that this node has learned of since `since_ms`, and advances that
+    /// time.
     pub(super) async fn resend_revocations(
         &self,
         peer: &str,

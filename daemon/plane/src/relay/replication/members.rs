@@ -1,4 +1,5 @@
-//! PURE: the peers that a node replicates with, and what follows from them for readiness and quorum.
+//! PURE: the peers that a node replicates with, and what follows from them for readiness and
+//! quorum.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,10 +10,12 @@ use std::{
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// How long a peer that vanished is counted by the majority. A partition is not noticed for all peers at once.
+/// Time for which the majority side still counts a vanished peer, because a partition is not
+/// detected for all peers at once.
 const MAJORITY_LOST_PEER_TTL: Duration = Duration::from_secs(10);
 
-/// How long it is counted by a minority, beyond `cluster.size`: as long as gossip remembers it.
+/// Time for which a minority still counts a vanished peer beyond `cluster.size`; as long as gossip
+/// remembers it.
 const MINORITY_LOST_PEER_TTL: Duration = Duration::from_secs(600);
 
 /// The live peers, and those that vanished.
@@ -33,7 +36,8 @@ pub(super) struct Members {
     /// Whether a pull from any peer was complete.
     has_copied: bool,
     peers: BTreeMap<Arc<str>, Member>,
-    /// When peers went down without handing over, the oldest first. Each peer that comes up replaces one.
+    /// When peers went down without handing over, the oldest first. Each peer that comes up
+    /// replaces one.
     lost_at: VecDeque<Instant>,
 }
 
@@ -57,11 +61,11 @@ pub(super) enum Progress {
 /// Wakes and stops the task that serves one peer.
 #[derive(Default)]
 pub(super) struct Signals {
-    /// This node is to pull from the peer.
+    /// Signalled when this node must pull from the peer.
     pub(super) pull: Notify,
-    /// The peer is to be told that it has missed changes.
+    /// Signalled when the peer must be notified that it has missed changes.
     pub(super) notify: Notify,
-    /// The peer is down.
+    /// Cancelled when the peer goes down.
     pub(super) gone: CancellationToken,
 }
 
@@ -92,7 +96,7 @@ impl Members {
         }
     }
 
-    /// Notes that a peer leaves on purpose.
+    /// Records that a peer is leaving on purpose.
     pub(super) fn mark_leaving(&mut self, peer: &str) {
         if let Some(member) = self.peers.get_mut(peer) {
             member.is_leaving = true;
@@ -107,8 +111,8 @@ impl Members {
         member.is_some_and(|member| member.progress.replace(progress) != Some(progress))
     }
 
-    /// Whether this node has all that it can get: the rows of one synchronized peer or, if it has met none, as
-    /// in a cold start, those of every peer.
+    /// Whether this node has all that it can get: the rows of one synchronized peer or, if it has
+    /// met none, as in a cold start, those of every peer.
     pub(super) fn has_caught_up(&self) -> bool {
         let has_copied_all = self.peers.values().all(|it| it.progress.is_some());
         self.has_copied_source || has_copied_all && !self.has_met_source && !self.has_missed_peer

@@ -1,4 +1,5 @@
-//! Requests of replication and their responses. A node that does not know them responds with no bytes.
+//! Requests of replication and their responses. A node that does not know them responds with no
+//! bytes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +19,8 @@ use crate::relay::{
 /// Timeout of a request.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout of a hand-over, in which the peer may pull many pages. The drain's deadline usually comes first.
+/// Timeout of a hand-over, in which the peer may pull many pages. The drain's deadline usually
+/// comes first.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request to a peer.
@@ -60,7 +62,7 @@ pub(super) enum SyncResponse {
     Failed(String),
 }
 
-/// Why a request failed. It may have taken effect, and can be retried.
+/// The reason why a request failed. The request may have taken effect, and is safe to retry.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SyncError {
     #[error("the node is starting or stopping")]

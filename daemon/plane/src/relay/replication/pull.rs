@@ -1,4 +1,5 @@
-//! Anti-entropy: compares digests with a peer from tables down to windows, and pulls the windows that differ.
+//! Anti-entropy: compares digests with a peer from tables down to windows, and pulls the windows
+//! that differ.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -22,27 +23,28 @@ use crate::{clock::now_ms, relay::Relay};
 /// Interval of the comparison with each peer when nothing asks for one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Number of missing rows from which on the whole table is pulled. Its rows come in the order in which they are
-/// stored, so that far fewer writes are needed.
+/// Number of missing rows from which on the whole table is pulled. Its rows come in the order in
+/// which they are stored, so that far fewer writes are needed.
 const BULK_THRESHOLD: u64 = 20_000;
 
 /// Maximum number of pages that are being stored while the next is fetched.
 const PAGES_IN_FLIGHT: usize = 2;
 
-/// How often a page is requested before the transfer fails, and has to start over from its first row.
+/// Attempts per page before the transfer fails and must restart from its first row.
 const PAGE_ATTEMPTS: u32 = 3;
 
 /// Windows that differ: table, window, and the peer's digest.
 type Differences = HashSet<(ReplicatedTable, u64, Digest)>;
 
-/// Which of the differing rows are pulled.
+/// Selects which of the differing rows a pull fetches.
 pub(super) enum Depth {
-    /// All, except the sessions of a peer that is still catching up with what this node has or is getting.
+    /// All rows, except the sessions of a peer that is itself still catching up, if this node has
+    /// another source for them.
     Full,
-    /// All.
+    /// All rows.
     HandOver,
-    /// Only windows that differed in the same way at the previous check: others are being written to, and differ
-    /// by pushes in flight.
+    /// Only windows that differed in the same way at the previous check: others are being written
+    /// to, and differ by pushes in flight.
     Settled {
         previous: Differences,
         found: Differences,
@@ -222,8 +224,8 @@ impl Relay {
         }
     }
 
-    /// Fetches and merges rows page by page. Each page is durable, so that the disk sets the pace and memory does
-    /// not fill with rows that wait for it.
+    /// Fetches and merges rows page by page. Each page is durable, so that the disk sets the pace
+    /// and memory does not fill with rows that wait for it.
     async fn transfer(
         &self,
         peer: &Arc<str>,
@@ -279,7 +281,8 @@ impl Relay {
     }
 }
 
-/// Returns those of a peer's digests that this node does not have. Both lists are in ascending order.
+/// Returns those of a peer's digests that this node does not have. Both lists are in ascending
+/// order.
 fn differing(
     theirs: Vec<(u64, Digest)>,
     ours: Vec<(u64, Digest)>,

@@ -16,15 +16,16 @@ use super::{
 };
 use crate::relay::Relay;
 
-/// How long a peer may take to acknowledge a push before others are asked to forward it.
+/// Time after which other peers are asked to forward an unacknowledged push.
 const FORWARD_AFTER: Duration = Duration::from_millis(500);
 
 /// Number of peers that are asked to forward.
 const FORWARDERS: usize = 2;
 
 impl Relay {
-    /// Pushes records that are in this node's store to all live peers, and returns the names of those that did not
-    /// acknowledge them. These get them later. The push goes on if the caller stops waiting.
+    /// Pushes records that are in this node's store to all live peers, and returns the names of
+    /// those that did not acknowledge them. These get them later. The push goes on if the caller
+    /// stops waiting.
     pub async fn replicate(&self, records: Vec<ReplicatedRecord>) -> Vec<Arc<str>> {
         let (Some(relay), Some(cluster)) = (self.weak_self.upgrade(), self.cluster()) else {
             return Vec::new();
@@ -136,7 +137,8 @@ impl Relay {
         Ok(())
     }
 
-    /// Tells a peer that it has missed changes whenever it has, until it responds. Never returns.
+    /// Notifies a peer each time it has missed changes, retrying with backoff until it responds.
+    /// Never returns.
     pub(super) async fn keep_notifying(&self, peer: &str, signals: &Signals) {
         let mut legacy_since_ms = 0;
         loop {

@@ -1,7 +1,7 @@
-//! PURE: the users of this node, by room, and what has changed since a peer heard.
+//! PURE: this node's users by room, with a change log for peers.
 //!
-//! Each change has a number. A user counts by its last change only, so a peer that heard nothing gets no
-//! more than there are users, and those who left a short while ago.
+//! Changes are numbered, and only each user's last change is retained. A full sync therefore
+//! contains only the current users and those who left recently.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -9,39 +9,39 @@ use serde::{Deserialize, Serialize};
 
 use super::RoomUser;
 
-/// Changes in one message. Tests see more of them.
+/// Maximum changes per page. Small in tests, to exercise paging.
 const PAGE_SIZE: usize = if cfg!(test) { 3 } else { 1000 };
 
-/// Some changes of a node, in order.
+/// A range of one node's presence changes, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PresencePage {
-    /// The number after which they come; 0 for whoever knows nothing, or too little to go on.
+    /// Sequence number that the page follows; 0 starts a full sync.
     pub(crate) after: u64,
-    /// The number of the last.
+    /// Sequence number of the last change covered.
     pub(crate) upto: u64,
-    /// Who, and whether they are there.
+    /// Each changed user, and whether the user is now present.
     pub(crate) changes: Vec<(RoomUser, bool)>,
 }
 
-/// How much a peer has heard.
+/// A peer's position in this node's change log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerProgress {
-    /// All changes up to this number.
+    /// The peer has all changes up to this sequence number.
     pub(crate) upto: u64,
-    /// What was forgotten already when it heard the first.
+    /// The value of `pruned_seq` when the peer's full sync began.
     pruned_at_start: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LocalUsers {
     users: HashMap<RoomUser, Entry>,
-    /// Whose last change has which number.
+    /// Each user's last change, by sequence number.
     changes: BTreeMap<u64, RoomUser>,
-    /// Of these, those who have left.
+    /// The subset of `changes` that are leaves.
     left: BTreeMap<u64, RoomUser>,
-    /// The number of the last change.
+    /// Sequence number of the last change.
     last_seq: u64,
-    /// Up to here it is forgotten who left.
+    /// Leaves up to this sequence number have been pruned.
     pruned_seq: u64,
 }
 
@@ -52,7 +52,7 @@ struct Entry {
 }
 
 impl LocalUsers {
-    /// A socket has come; true if it is the user's first.
+    /// Counts a socket in. Returns `true` if it is the user's first in the room.
     pub(super) fn enter(&mut self, room_user: &RoomUser) -> bool {
         let entry = self.users.entry(room_user.clone()).or_default();
         entry.sockets += 1;
@@ -63,7 +63,7 @@ impl LocalUsers {
         is_first
     }
 
-    /// A socket has gone; true if it was the user's last.
+    /// Counts a socket out. Returns `true` if it was the user's last in the room.
     pub(super) fn leave(&mut self, room_user: &RoomUser) -> bool {
         let entry = self.users.get_mut(room_user);
         let Some(entry) = entry.filter(|entry| entry.sockets > 0) else {
@@ -91,8 +91,8 @@ impl LocalUsers {
         }
     }
 
-    /// What a peer is to hear next: all, if it may not know of somebody who left and is forgotten. With it,
-    /// how much it has heard before.
+    /// Returns the next page for a peer, and the progress that it starts from. Starts a full sync
+    /// if the peer may have missed a pruned leave.
     pub(super) fn next_page(&self, progress: PeerProgress) -> (PresencePage, PeerProgress) {
         let has_missed = self.pruned_seq > progress.upto.max(progress.pruned_at_start);
         let progress = match progress.upto == 0 || has_missed || progress.upto > self.last_seq {
@@ -121,7 +121,7 @@ impl LocalUsers {
         (page, progress)
     }
 
-    /// Everybody knows who left up to this number.
+    /// Prunes the leaves up to sequence `number`, which all peers have acknowledged.
     pub(super) fn prune(&mut self, number: u64) {
         while let Some(first) = self.left.first_entry()
             && *first.key() <= number

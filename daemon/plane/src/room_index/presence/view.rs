@@ -1,7 +1,6 @@
-//! PURE: the users of all nodes, as this one knows them, and what its clients are told of it.
+//! PURE: this node's view of the users on all nodes, and the presence events for its clients.
 //!
-//! Who leaves is gone only after a while: a page that is loaded anew, or a node that hands its clients
-//! on, is no news.
+//! Leaves are debounced, so that a page reload or a draining node causes no events.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque},
@@ -11,21 +10,21 @@ use std::{
 
 use super::{PresencePage, RoomUser};
 
-/// How long a user is away before the others are told. With the seconds after which a dead node is known
-/// as such, it stays below ten.
+/// Delay before a leave is announced. Together with the time to detect a dead node, it stays below
+/// 10 s.
 const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(3);
 
-/// The users that a newcomer is told of by name.
+/// Maximum number of users listed by name for a joining socket.
 const MAX_LISTED_USERS: usize = 1000;
 
-/// What members of a room are told.
+/// A presence event for the members of a room.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PresenceEvent {
-    /// A user has come.
+    /// A user joined.
     Joined(RoomUser),
-    /// A user has left.
+    /// A user left.
     Left(RoomUser),
-    /// Who is there, for one socket that has come.
+    /// The current users, for one socket that just joined.
     UserList {
         socket: Arc<str>,
         namespace: Arc<str>,
@@ -37,23 +36,24 @@ pub(crate) enum PresenceEvent {
 
 type NamespacedRoom = (Arc<str>, Arc<str>);
 
-/// What is to be told, once those before it are.
+/// A queued event. User lists are built only when dequeued, so that they reflect all earlier
+/// events.
 #[derive(Debug)]
 enum PendingEvent {
     Joined(RoomUser),
-    /// A socket that is to know who is there.
+    /// A socket that needs the room's user list.
     UserListFor(Arc<str>, NamespacedRoom),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct PresenceView {
-    /// What each peer has said.
+    /// The users that each peer has reported.
     peers: HashMap<Arc<str>, PeerUsers>,
-    /// On how many nodes each user is.
+    /// Number of nodes on which each user is present.
     node_counts: HashMap<RoomUser, usize>,
-    /// Who is there as far as clients were told, by room.
+    /// The users whose join has been announced to clients, by room.
     announced: HashMap<NamespacedRoom, BTreeSet<Arc<str>>>,
-    /// Who is there no more, and when clients are told so.
+    /// Users in their grace period, and when it ends.
     leaving: HashMap<RoomUser, Instant>,
     leave_deadlines: BTreeSet<(Instant, RoomUser)>,
     pending: VecDeque<PendingEvent>,
@@ -67,7 +67,7 @@ struct PeerUsers {
 }
 
 impl PresenceView {
-    /// A user is on one node more.
+    /// Counts a user as present on one more node.
     pub(super) fn add_user(&mut self, room_user: &RoomUser) {
         let node_counts = self.node_counts.entry(room_user.clone()).or_default();
         *node_counts += 1;
@@ -82,7 +82,7 @@ impl PresenceView {
         }
     }
 
-    /// A user is on one node less.
+    /// Counts a user as present on one node fewer, and starts the grace period at zero.
     pub(super) fn remove_user(&mut self, room_user: &RoomUser, now: Instant) {
         let Some(node_counts) = self.node_counts.get_mut(room_user) else {
             return;
@@ -97,14 +97,14 @@ impl PresenceView {
         }
     }
 
-    /// A socket has come into a room, and is to know who is there.
+    /// Queues the user list for a socket that joined a room.
     pub(super) fn queue_user_list(&mut self, room_user: &RoomUser, socket: &Arc<str>) {
         let key = (room_user.namespace.clone(), room_user.room.clone());
         self.pending
             .push_back(PendingEvent::UserListFor(socket.clone(), key));
     }
 
-    /// The next that is to be told now, or when there may be more.
+    /// Returns the next event that is due, or else the time at which to check again.
     pub(super) fn next_event(&mut self, now: Instant) -> Result<PresenceEvent, Option<Instant>> {
         match self.pending.pop_front() {
             Some(PendingEvent::Joined(room_user)) => {
@@ -147,7 +147,8 @@ impl PresenceView {
         Ok(PresenceEvent::Left(room_user))
     }
 
-    /// Takes in what a peer says; returns up to which number its users are known.
+    /// Applies a page from a peer. Returns the sequence number up to which that peer's users are
+    /// now known.
     pub(super) fn apply_page(
         &mut self,
         node: &str,
@@ -162,7 +163,7 @@ impl PresenceView {
         }
         let mut theirs = self.peers.remove(node).unwrap_or_default();
         if page.after == 0 || theirs.boot != boot {
-            // Those that are there still come again with what follows.
+            // Full sync: users who are still present are added back by the pages that follow.
             let before = std::mem::take(&mut theirs.users);
             before
                 .iter()
@@ -181,7 +182,7 @@ impl PresenceView {
         page.upto
     }
 
-    /// Only these peers are there.
+    /// Removes the users of all peers other than `nodes`.
     pub(super) fn retain_peers(&mut self, node_counts: &[Arc<str>], now: Instant) {
         let gone = self.peers.keys().filter(|node| !node_counts.contains(node));
         let gone: Vec<_> = gone.cloned().collect();

@@ -134,11 +134,11 @@ fn append_all_goes_behind_a_partial_write() {
     );
 }
 
-/// What a peer has got and has yet to get of some pushes, kept as one text.
+/// Reference model of an outbox, as a plain list of strings.
 #[derive(Default)]
 struct Model {
     waiting: Vec<(DropPolicy, String)>,
-    /// Bytes of the first that were written.
+    /// Bytes of the first entry that have been written.
     offset: usize,
 }
 
@@ -180,7 +180,7 @@ fn rest(outbox: &Outbox) -> String {
 }
 
 proptest::proptest! {
-    /// Whatever is pushed and however it is written: the queue is what a plain list would be.
+    /// Compares against `Model`, for any sequence of pushes and partial writes.
     #[test]
     fn matches_reference_model(steps in proptest::collection::vec((0u8..4, 1usize..30), 0..60)) {
         const LIMIT: usize = 120;

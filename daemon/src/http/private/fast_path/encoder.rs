@@ -1,4 +1,4 @@
-//! Answers to plain emits, as HTTP.
+//! Encodes HTTP responses for the emit fast path.
 
 use std::{io::Write, time::SystemTime};
 
@@ -10,19 +10,19 @@ use super::super::{
 };
 use crate::clock::now_ms;
 
-/// Writes the answers of one connection as HTTP.
+/// Encodes the responses of one connection into a reused buffer.
 #[derive(Default)]
 pub(super) struct ResponseEncoder {
     bytes: Vec<u8>,
-    /// The header `date`, and the second that it names.
+    /// Cached value of the `Date` header, and the Unix second that it is valid for.
     date: (String, u64),
 }
 
 impl ResponseEncoder {
-    /// Bytes that are kept for the next answer.
+    /// Buffer capacity retained between responses.
     const RETAINED_CAPACITY: usize = 4 << 10;
 
-    /// The status and the bytes of one; with the last, the caller is told that the connection ends.
+    /// Encodes a response and returns its status and bytes. `is_at_eof` adds `Connection: close`.
     pub(super) fn encode(&mut self, outcome: ApiResult, is_last: bool) -> (StatusCode, &[u8]) {
         let second = now_ms() / 1000;
         if second != self.date.1 {
@@ -55,7 +55,7 @@ impl ResponseEncoder {
             header("connection", b"close");
         }
         header("date", self.date.0.as_bytes());
-        // Memory takes all.
+        // Writing to a `Vec` cannot fail.
         let _ = write!(bytes, "content-length: {}\r\n\r\n", body.len());
         bytes.extend_from_slice(&body);
         (status, bytes)

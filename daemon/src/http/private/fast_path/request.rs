@@ -1,5 +1,7 @@
-//! PURE: whether bytes begin with a plain emit. What is not plainly right is left to hyper, also to refuse: so
-//! the two never disagree about where a request ends.
+//! PURE: request parser of the emit fast path.
+//!
+//! Anything unusual is left to hyper, even if only to be rejected, so the two parsers can never
+//! disagree about where a request ends.
 
 use std::mem::MaybeUninit;
 
@@ -10,43 +12,43 @@ use super::super::{
 };
 use crate::app::keys::Scope;
 
-/// Bytes in one, head and body.
+/// Maximum size of a fast path request, including head and body.
 pub(super) const MAX_REQUEST_BYTES: usize = 16 << 10;
 
-/// Headers in one.
+/// Maximum number of headers in a fast path request.
 const MAX_HEADERS: usize = 32;
 
-/// Headers that change how a request is read, or what comes after it.
+/// Headers that change the framing of a request or what follows it.
 const UNSUPPORTED_HEADERS: [&str; 4] =
     ["transfer-encoding", "content-encoding", "expect", "upgrade"];
 
-/// What bytes begin with.
+/// Result of parsing the start of the input.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParseResult<'a> {
-    /// All of one.
+    /// A complete simple emit.
     Emit(SimpleEmit<'a>),
-    /// What may become one.
+    /// The input may become a simple emit once more bytes arrive.
     Incomplete,
-    /// Something else.
+    /// The request must be handled by hyper.
     Unsupported,
 }
 
-/// A POST to a route of emits, in HTTP/1.1, with a key and a short body whose length it tells.
+/// An HTTP/1.1 POST to an emit route, with an API key and a small body of known length.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::http::private) struct SimpleEmit<'a> {
     pub(super) operation: Operation,
     pub(super) params: PathParams,
-    /// What the key must allow.
+    /// Scope that the API key must have.
     pub(super) scope: Scope,
     pub(super) token: &'a str,
-    /// The idempotency key, if a header has one.
+    /// Value of the `Idempotency-Key` header, if present.
     pub(super) idempotency_key: Option<&'a [u8]>,
     pub(super) body: &'a [u8],
-    /// Bytes of the whole request.
+    /// Total length of the request, in bytes.
     pub(super) len: usize,
 }
 
-/// Looks at what was read. A body has at most `limit` bytes.
+/// Parses the request at the start of `bytes`. Its body may have at most `limit` bytes.
 pub(super) fn parse(bytes: &[u8], limit: usize) -> ParseResult<'_> {
     candidate(bytes, limit).unwrap_or(ParseResult::Unsupported)
 }
@@ -108,7 +110,7 @@ fn candidate(bytes: &[u8], limit: usize) -> Option<ParseResult<'_>> {
     }))
 }
 
-/// What RFC 3986, 3.3, allows in a path.
+/// Returns whether RFC 3986, section 3.3, allows `byte` in a path.
 fn is_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:@".contains(&byte)
 }
@@ -199,7 +201,7 @@ mod tests {
     proptest! {
         #[test]
         fn memory_and_length_are_bounded_for_any_input(bytes in mutated(Just(QUOTE_REQUEST.into()))) {
-            // The routes are read when the first is asked for.
+            // Load the lazily initialized route table before measuring memory.
             let _ = routes::find("POST", "/");
             let is_within = assert_memory_bound_with_base(1 << 10, 100, &bytes, || match parse(&bytes, 100) {
                 ParseResult::Emit(emit) => bytes[..emit.len].ends_with(emit.body),

@@ -1,4 +1,4 @@
-//! How a connection ends. What callers are answered is tested with a real node.
+//! Tests of how fast path connections end. The responses themselves are tested against a real node.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -10,11 +10,11 @@ use tokio::{
 
 use super::{super::response::JsonResponse, *};
 
-/// Longer than anything takes that is to happen.
+/// Longer than any expected operation takes.
 const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Does what a body says: `w` waits for a permit, `p` panics.
+/// Handler controlled by the request body: `w` waits for a permit, and `p` panics.
 struct FakeHandler {
     permits: Semaphore,
     done: AtomicUsize,
@@ -37,7 +37,7 @@ struct TestClient {
     stream: DuplexStream,
     fake: Arc<FakeHandler>,
     shutdown: CancellationToken,
-    /// Ends when the place is free.
+    /// Resolves when the server drops the connection's permit.
     permit_released: oneshot::Receiver<()>,
     server_task: JoinHandle<()>,
 }
@@ -74,7 +74,7 @@ impl TestClient {
         }
     }
 
-    /// Returns once the other side has looked at it.
+    /// Sends an emit, and gives the server time to read it.
     async fn send(&mut self, body: char) {
         let head = "POST /api/v1/emit HTTP/1.1\r\nAuthorization: Bearer k\r\nContent-Length: 1";
         let request = format!("{head}\r\n\r\n{body}");
@@ -82,7 +82,7 @@ impl TestClient {
         sleep(Duration::from_millis(1)).await;
     }
 
-    /// What has come; nothing at the end.
+    /// Reads the available response bytes. Returns an empty string at the end of the stream.
     async fn read(&mut self) -> String {
         let mut bytes = Vec::with_capacity(1 << 10);
         let read = timeout(LONG_TIMEOUT, self.stream.read_buf(&mut bytes)).await;
@@ -154,7 +154,7 @@ async fn shutdown_sends_connection_close() {
 async fn shutdown_gives_up_after_grace_period() {
     let mut waits = TestClient::new(LONG_TIMEOUT, SHORT_TIMEOUT);
     waits.send('w').await;
-    // More answers than the stream has room for.
+    // Produce more responses than the stream can buffer.
     let mut not_reading = TestClient::new(LONG_TIMEOUT, SHORT_TIMEOUT);
     for _ in 0..10 {
         not_reading.send('a').await;

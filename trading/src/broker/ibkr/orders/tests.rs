@@ -1,4 +1,5 @@
-//! Answers are those that the broker's documents show, or that paper accounts got in 2026.
+//! Tests of IBKR list parsing, with responses from the documentation and from paper accounts in
+//! 2026.
 
 use super::*;
 use crate::{
@@ -6,7 +7,7 @@ use crate::{
     order_types::{BracketExits, Side, TimeInForce, limit_at, stop_at},
 };
 
-/// An order for shares of AAPL.
+/// Builds a market order to buy AAPL.
 pub(in super::super) fn order(id: &str, quantity: u64) -> Order {
     Order::new(
         id,
@@ -15,7 +16,7 @@ pub(in super::super) fn order(id: &str, quantity: u64) -> Order {
     )
 }
 
-/// One that takes a profit at 200 and stops a loss at 157.
+/// Builds a bracket order with a take-profit at 200 and a stop at 157.
 fn bracket() -> Order {
     let mut order = order("one", 5);
     order.request.exits = Some(BracketExits {
@@ -25,7 +26,7 @@ fn bracket() -> Order {
     order
 }
 
-/// One that takes the profit of held shares at 200, and stops their loss at 157.
+/// Builds an OCO sell order with a take-profit at 200 and a stop at 157.
 pub(in super::super) fn oco_order() -> Order {
     let mut order = order("one", 5);
     order.request = OrderRequest {
@@ -64,7 +65,7 @@ fn list(rows: &[Value], is_snapshot: bool) -> OrderList {
 
 #[test]
 fn only_complete_list_proves_absence() {
-    // The first answer of a session, and each with `force=true`.
+    // Like a session's first response, or any with `force=true`.
     let first = list(&[], false);
     assert!(!first.is_complete && first.to_listed_orders().is_err());
     assert!(list(&[], true).is_complete);
@@ -111,7 +112,7 @@ fn exits_are_matched_by_parent_id() {
     };
     let expected = |ids: [&str; 2]| Some(ids.map(str::to_owned).to_vec());
     assert_eq!(ids(&both, &[], false), expected(["5", "4"]));
-    // They may come later than their entry, or not at all.
+    // Exits may be listed later than their entry, or never.
     assert_eq!(ids(&both[1..], &[], false), None);
     assert_eq!(ids(&both[1..], &[], true), expected(["5", ""]));
     assert_eq!(
@@ -164,7 +165,7 @@ fn rejection_reason_is_taken_from_list() {
     let both = merge_reports(Some(single.clone()), Some(listed)).unwrap();
     assert_eq!(both.status, BrokerStatus::Rejected);
     assert_eq!(&*both.raw_status, "Cancelled: margin");
-    // An older list does not count.
+    // A stale list is ignored.
     let older = parse_report(&row(1, "Submitted", &Value::Null)).unwrap();
     assert_eq!(
         merge_reports(Some(single.clone()), Some(older)),
@@ -184,7 +185,7 @@ fn previous_day_order_is_rebuilt_from_trades() {
         Value::Array(matching.chain([others]).collect())
     };
     assert_eq!(report_from_trades(&trades(&[]), &order), None);
-    // That the rest has ended is for the list of orders to say, more than once.
+    // A partial fill stays open; only repeated absence from the order list ends it.
     for (sizes, status, filled) in [
         (&[4, 6][..], BrokerStatus::Filled, 10),
         (&[4], BrokerStatus::Open, 4),

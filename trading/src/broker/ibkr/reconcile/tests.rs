@@ -1,4 +1,4 @@
-//! A broker that answers as Interactive Brokers does, and is asked in thousands of seeded courses.
+//! Randomized test of order reconciliation against a model of IBKR's responses.
 
 use fastrand::Rng;
 use serde_json::json;
@@ -6,21 +6,21 @@ use serde_json::json;
 use super::{super::orders::tests::order, *};
 use crate::order::OrderEvent;
 
-/// What has really become of the order.
+/// True state of the order at the fake broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ActualState {
     NeverPlaced,
     Open,
-    /// So many days ago.
+    /// Filled this many days ago.
     Filled(u32),
     Canceled(u32),
 }
 
-/// The broker with one order, under the name `one` and the number 7.
+/// Fake broker with one order, which has client id `one` and broker id 7.
 struct FakeBroker {
     actual: ActualState,
     chance: Rng,
-    /// Whether this session has asked for the list before.
+    /// Whether this session has fetched the order list before.
     has_listed: bool,
 }
 
@@ -42,7 +42,7 @@ impl FakeBroker {
         !matches!(self.actual, ActualState::Filled(days) | ActualState::Canceled(days) if days > 0)
     }
 
-    /// 503, if it is slow or has forgotten it.
+    /// Returns `None` (a 503) at random, or if the order is from an earlier day.
     fn status(&mut self) -> Option<OrderReport> {
         let names = ["order_id", "order_status", "total_size", "cum_fill"];
         let row = self.row(names).filter(|_| self.is_from_today())?;
