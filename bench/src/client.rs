@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(client.last_ack_at(), Some(1_000));
         assert!(
             receive_ack(&mut client).is_err(),
-            "nothing was asked any more"
+            "a second ack for the same probe must be rejected"
         );
         assert_eq!((stats.ack_latency.count(), stats.error_acks), (1, 1));
         assert_eq!(stats.ack_latency.quantiles()["max"], 0.7);

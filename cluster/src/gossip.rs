@@ -53,7 +53,7 @@ impl Transport for GossipTransport {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take()
-            .ok_or_else(|| anyhow::anyhow!("the transport is open already"))?;
+            .ok_or_else(|| anyhow::anyhow!("the gossip transport is already open"))?;
         Ok(Box::new(GossipSocket {
             core: self.core.clone(),
             incoming,
@@ -192,15 +192,15 @@ mod tests {
         assert!(answered_syns.is_up_to_date(peer(1), 9, 9 + interval));
         assert!(
             !answered_syns.is_up_to_date(peer(1), 9, 10 + interval),
-            "it is long ago"
+            "the answer is too old"
         );
         assert!(
             !answered_syns.is_up_to_date(peer(1), 10, 20),
-            "there is something new"
+            "the state changed after the answer"
         );
         assert!(!answered_syns.is_up_to_date(peer(2), 9, 20));
         answered_syns.add(peer(2), 10 + interval);
-        assert_eq!(answered_syns.0.len(), 1, "what is long ago is forgotten");
+        assert_eq!(answered_syns.0.len(), 1, "old answers are pruned");
     }
 
     #[test]

@@ -30,12 +30,12 @@ const ED25519_PREFIX: [u8; 16] = [
 pub enum KeyError {
     /// The input contains no key.
     #[error(
-        "it holds no private key (PKCS #8) and no random secret of {MIN_SECRET_LEN} or more \
-         letters and digits; `tidings cluster key` makes one"
+        "no private key (PKCS #8) or random secret of at least {MIN_SECRET_LEN} letters and \
+         digits found; generate one with `tidings cluster key`"
     )]
     Empty,
     /// One of the keys cannot be parsed.
-    #[error("key {number} in it cannot be read: {problem}")]
+    #[error("cannot parse key {number}: {problem}")]
     Unreadable {
         /// Position of the key in the input, starting at 1.
         number: usize,
@@ -43,7 +43,7 @@ pub enum KeyError {
         problem: &'static str,
     },
     /// A certificate could not be generated.
-    #[error("a certificate cannot be made: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     Certificate(String),
 }
 
@@ -115,11 +115,11 @@ impl ClusterKey {
             let unreadable = |problem| KeyError::Unreadable { number, problem };
             let (body, _) = block
                 .split_once(PEM_END)
-                .ok_or(unreadable("it is cut short"))?;
+                .ok_or(unreadable("the END line is missing"))?;
             // The libraries' errors may quote their input, so they are dropped.
-            let der = decode_base64(body).ok_or(unreadable("it is not base64"))?;
+            let der = decode_base64(body).ok_or(unreadable("invalid base64"))?;
             let key = KeyPair::try_from(der);
-            let key = key.map_err(|_| unreadable("it is no supported key in PKCS #8"))?;
+            let key = key.map_err(|_| unreadable("not a supported PKCS #8 key"))?;
             authorities.push(CertAuthority::new(key)?);
         }
         if authorities.is_empty() {

@@ -104,7 +104,7 @@ pub struct Config {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The cluster key is invalid.
-    #[error("the cluster key cannot be used: {0}")]
+    #[error("invalid cluster key: {0}")]
     Key(#[from] KeyError),
     /// The socket could not be bound.
     #[error("cannot listen on {address}: {source}")]
@@ -115,7 +115,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// Gossip did not start.
-    #[error("gossip cannot start: {0}")]
+    #[error("cannot start gossip: {0}")]
     Gossip(String),
 }
 
@@ -217,7 +217,7 @@ impl Cluster {
         core.tasks
             .spawn(run_discovery(core.clone(), gossip.clone()));
         tracing::info!(cluster = core.config.cluster, node = %core.config.node,
-            listen = %core.config.listen, advertise = %core.config.advertise, "cluster joining");
+            listen = %core.config.listen, advertise = %core.config.advertise, "joining the cluster");
         Ok(Self { core, gossip })
     }
 
@@ -445,7 +445,7 @@ async fn renew_certificate_periodically(core: Arc<Core>) {
         }
         match core.identity.renew() {
             Ok(()) => tracing::debug!("certificate renewed"),
-            Err(error) => tracing::error!(%error, "the certificate cannot be renewed"),
+            Err(error) => tracing::error!(%error, "failed to renew the node certificate"),
         }
     }
 }

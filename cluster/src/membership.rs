@@ -104,7 +104,7 @@ pub(crate) async fn run(core: Arc<Core>, gossip: Arc<ChitchatHandle>) {
             () = state_changed.notified() => true,
             changed = live.changed() => {
                 if changed.is_err() {
-                    return tracing::error!("gossip has ended");
+                    return tracing::error!("gossip stopped unexpectedly");
                 }
                 true
             }

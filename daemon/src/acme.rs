@@ -128,7 +128,7 @@ impl Acme {
         }
         let store = AcmeStore::new(data_dir.join(backup::ACME_DIR));
         let stored = store.load_certificate().unwrap_or_else(|error| {
-            tracing::error!(%error, "the certificate of an earlier run cannot be used");
+            tracing::error!(%error, "failed to load the stored certificate");
             None
         });
         let matches_settings = |stored: &&Certificate| {
@@ -231,7 +231,7 @@ impl Acme {
             Ok(Some((latest, draw))) => before.updated(latest, draw, now),
             Ok(None) => AriState::default().after_failure(false, 0, now),
             Err(error) => {
-                tracing::debug!(%error, "the CA does not say when to renew");
+                tracing::debug!(%error, "failed to fetch renewal information from the CA");
                 before.after_failure(error.is_transient(), error.retry_after_secs(), now)
             }
         };
@@ -246,8 +246,8 @@ impl Acme {
         if *latest != window {
             let next = state.next_attempt_at(now);
             let summary = match next <= now {
-                true => "wants the certificate renewed now",
-                false => "has said when to renew the certificate",
+                true => "requests immediate renewal of the certificate",
+                false => "suggested a renewal window for the certificate",
             };
             tracing::info!(next, explanation = explanation_url, "the CA {summary}");
         }
@@ -273,7 +273,7 @@ impl Acme {
             .as_ref()
             .is_some_and(|it| it.expires_at <= now())
         {
-            tracing::warn!("the CA has issued nothing in an order's whole time; another is made");
+            tracing::warn!("ACME order expired without a certificate; creating a new one");
             self.discard_order(state).await;
         }
         let order = match &mut state.order {
@@ -286,7 +286,7 @@ impl Acme {
                     .await
                     .map_err(AcmeError::PersistRetryState)?;
                 let (domains, directory) = (&settings.domains, &settings.directory);
-                tracing::info!(?domains, %directory, "asking the CA");
+                tracing::info!(?domains, %directory, "ordering a certificate from the CA");
                 let order = none.insert(order::create(settings, store).await?);
                 // The order is persisted now, so a restart resumes it. Undo the recorded failure.
                 self.persist_retry_state_or_warn(state.retry).await;
@@ -302,7 +302,7 @@ impl Acme {
         let (expires, renewal) = (lifetime.not_after, schedule::default_renewal_at(lifetime));
         tracing::info!(
             domains = ?settings.domains, expires, renewal,
-            "the CA has issued a certificate, which is shown"
+            "the CA has issued a certificate; now serving it"
         );
         challenges.clear();
         metrics.record_issued();
@@ -329,13 +329,13 @@ impl Acme {
         } else if let Some(order) = &mut state.order {
             order.next_poll_at = next_attempt_at;
             if let Err(error) = order::persist(&self.0.store, order).await {
-                tracing::warn!(%error, "the order cannot be kept");
+                tracing::warn!(%error, "failed to persist the ACME order");
             }
         }
         let seconds = next_attempt_at - now();
         tracing::error!(
             %error, failures,
-            "no certificate from the CA; asked again in {seconds} s, or at a reload"
+            "got no certificate from the CA; retrying in {seconds} s or at the next reload"
         );
         self.0.metrics.record_failure(failures, error.to_string());
     }
@@ -346,7 +346,7 @@ impl Acme {
         self.0.metrics.clear_pending_order();
         let store = self.0.store.clone();
         if let Err(error) = run_blocking_io(move || store.delete_order()).await {
-            tracing::warn!(%error, "an order that has ended stays in the data folder");
+            tracing::warn!(%error, "failed to delete the abandoned ACME order from the data directory");
         }
     }
 
@@ -373,7 +373,7 @@ impl Acme {
     /// Persists the retry state, only logging a failure.
     async fn persist_retry_state_or_warn(&self, retry: RetryState) {
         if let Err(error) = self.persist_retry_state(retry).await {
-            tracing::warn!(%error, "what came of an attempt cannot be kept");
+            tracing::warn!(%error, "failed to persist ACME retry state");
         }
     }
 }
@@ -421,7 +421,7 @@ where
     let result = tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(work)).await;
     match result {
         Ok(Ok(result)) => result,
-        Ok(Err(_)) => Err(io::Error::other("the node is leaving").into()),
+        Ok(Err(_)) => Err(io::Error::other("the node is shutting down").into()),
         Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
     }
 }

@@ -113,8 +113,9 @@ fn run(command: Command) -> Result<ExitCode, CliError> {
         Command::Health(target) => print(&health::run(&target)?),
         Command::Reload(target) => print(&reload::run(&target)?),
         Command::Certificate(args::Certificate::Renew(target)) => {
-            let format_reply =
-                |_: &Value| "the CA is asked; the log says what comes of it\n".to_owned();
+            let format_reply = |_: &Value| {
+                "certificate renewal requested; see the log for the result\n".to_owned()
+            };
             print(&admin::query_running_node(
                 &target,
                 "POST",
@@ -177,7 +178,7 @@ enum CliError {
     #[error(transparent)]
     Hash(#[from] passwords::PasswordError),
     /// The command succeeded, but writing its output failed.
-    #[error("cannot write the answer: {0}")]
+    #[error("cannot write the output: {0}")]
     Output(#[source] io::Error),
 }
 

@@ -42,7 +42,7 @@ pub async fn start(
     for (name, password) in DEMO_USERS {
         match accounts.add_user(name, password, now_ms()).await {
             Ok(_) | Err(AccountError::Conflict(_)) => {}
-            Err(error) => return Err(format!("the demo's user {name} cannot be made: {error}")),
+            Err(error) => return Err(format!("cannot create the demo user {name}: {error}")),
         }
     }
     let names = DEMO_USERS.map(|(name, _)| name);
@@ -51,7 +51,8 @@ pub async fn start(
         None => None,
         Some(plan) => {
             let opened = DemoTrader::start_exchange(plan, private, &names).await;
-            let opened = opened.map_err(|error| format!("the exchange cannot be used: {error}"))?;
+            let opened =
+                opened.map_err(|error| format!("cannot start the simulated exchange: {error}"))?;
             gateway.spawn(DemoTrader::supervise(plan.clone()));
             Some(opened)
         }
@@ -68,7 +69,7 @@ pub async fn start(
                 };
                 let request = to_emit_request(event);
                 if let Err(error) = node.hub().emit(&node, request).await {
-                    tracing::warn!(%error, "the market's event was refused");
+                    tracing::warn!(%error, "failed to emit a market event");
                 }
             }
         }
@@ -137,7 +138,7 @@ fn to_emit_request(event: MarketEvent) -> EmitRequest {
         }
         MarketEvent::TradeFailed { user, body } => (format!("trades:{user}"), "trade:failed", body),
     };
-    let arg = to_raw_value(&body).expect("a JSON value is plain JSON");
+    let arg = to_raw_value(&body).expect("a JSON value serializes");
     EmitRequest {
         namespace: "/".to_owned(),
         rooms: vec![room],
@@ -165,23 +166,23 @@ pub fn print_welcome(
         .map(|(name, password)| format!("    {name}   {password}\n"))
         .collect();
     let orders = match plan {
-        None => "The page takes orders, too, once the executor is built: stop this, and run\n    \
-                 cargo build --release -p tidings-trader"
-            .to_owned(),
+        None => {
+            "To place orders from the page, stop the demo and build the trader:\n    cargo build \
+             --release -p tidings-trader"
+                .to_owned()
+        }
         Some(plan) => format!(
-            "Orders go through the executor, tidings-trader. End it while one is open, and see it go on:\n    \
-             kill -9 $(cat {})",
+            "Orders are executed by tidings-trader. Kill it while an order is open to watch it \
+             recover:\n    kill -9 $(cat {})",
             plan.pid_file().display()
         ),
     };
     let text = format!(
-        "Tidings is running a demo: a simulated market with two traders. It also trades for them by itself.\n\n\
-         Open   http://{public}/\n\n\
-         Log in as\n{users}\n\
-         The HTTP API for backends is at http://{private}/; make a key for it with\n    \
-         tidings key create demo --scope emit --data-dir {}\n\n\
-         {orders}\n\n\
-         Ctrl-C stops it. Start it again while the page is open: the page goes on; play money and orders begin anew.\n",
+        "Tidings is running a demo: a simulated market with two users, for whom it also trades \
+         automatically.\n\nOpen   http://{public}/\n\nLog in as\n{users}\nThe HTTP API for \
+         backends is at http://{private}/; create a key for it with\n    tidings key create demo \
+         --scope emit --data-dir {}\n\n{orders}\n\nCtrl-C stops the demo. If you restart it, an \
+         open page reconnects; balances and orders are reset.\n",
         dir.display()
     );
     // The demo keeps running without a terminal.

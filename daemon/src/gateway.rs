@@ -79,7 +79,7 @@ pub enum StartError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// Reading from the store failed.
-    #[error("the store cannot be read: {0}")]
+    #[error("cannot read the store: {0}")]
     Store(#[from] StoreError),
     /// A listener could not be bound.
     #[error("cannot listen on {address} ({key}): {source}")]
@@ -92,7 +92,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// A socket passed in by systemd socket activation cannot be used.
-    #[error("the socket {name:?} that was handed over cannot be used: {reason}")]
+    #[error("cannot use the socket {name:?} passed by systemd: {reason}")]
     ActivatedSocket {
         /// Name of the socket.
         name: String,
@@ -108,7 +108,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// The admin socket cannot be created.
-    #[error("cannot make the admin socket {path:?}: {source}")]
+    #[error("cannot create the admin socket {path:?}: {source}")]
     AdminSocket {
         /// Path of the socket.
         path: std::path::PathBuf,
@@ -122,7 +122,7 @@ pub enum StartError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The node cannot join the cluster.
-    #[error("the cluster cannot be joined ([cluster]): {0}")]
+    #[error("cannot join the cluster ([cluster]): {0}")]
     Cluster(#[from] tidings_cluster::StartError),
     /// Setting up the application failed.
     #[error("{0}")]

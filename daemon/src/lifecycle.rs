@@ -217,8 +217,8 @@ async fn run_node(
     tokio::select! {
         drained = gateway.drain() => {
             match drained.is_clean() {
-                true => tracing::info!("drained; nothing was cut"),
-                false => tracing::error!(?drained, "not everything could be finished"),
+                true => tracing::info!("drained cleanly"),
+                false => tracing::error!(?drained, "drain did not complete cleanly"),
             }
             if let Some(mongo) = mongo {
                 mongo.close().await;
@@ -226,7 +226,7 @@ async fn run_node(
             Ok(drained.is_clean() && cause == ShutdownCause::Signal)
         }
         () = shutdown::wait_for_forced_exit(&mut stop, cause) => {
-            tracing::error!("told to stop a second time: leaving at once");
+            tracing::error!("received a second stop signal; exiting immediately");
             Ok(false)
         }
     }

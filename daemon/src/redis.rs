@@ -62,7 +62,7 @@ impl PublishErrorLog {
             tracing::warn!(
                 why = truncate_utf8(reason, MAX_REASON_BYTES),
                 others,
-                "what came by Redis' protocol was not sent, or may be lost"
+                "a message published over the Redis protocol was not sent, or may be lost"
             );
             *last = Some(Instant::now());
         }

@@ -6,7 +6,7 @@ pub(crate) fn cases(table: &str) -> impl Iterator<Item = (&str, &str)> {
     let lines = table.lines().filter(|line| !line.trim().is_empty());
     lines.map(|line| {
         let sides = line.split_once(" => ");
-        let (one, other) = sides.unwrap_or_else(|| panic!("{line:?} has one side"));
+        let (one, other) = sides.unwrap_or_else(|| panic!("{line:?} has no ` => ` separator"));
         (one.trim(), other.trim())
     })
 }

@@ -2,7 +2,7 @@
 
 #![allow(
     clippy::unwrap_used,
-    reason = "a helper that fails is a test that fails"
+    reason = "a panic in a helper fails the test, as intended"
 )]
 
 use std::io::Write;
@@ -63,7 +63,7 @@ fn write_file(dir: &Path, name: &str, text: &str) -> String {
 fn prints_help_and_version() {
     let help = run_ok(&["--help"], "");
     for part in [
-        "Where to begin",
+        "Getting started",
         "tidings demo",
         "tidings check --config",
         "Exit codes",
@@ -210,7 +210,7 @@ fn exercise_account_commands(data_dir: &str) {
 
     let add = "user add alice --password-stdin";
     assert_eq!(run_ok(add, "a long password\n"), "added alice\n");
-    let expected_error = "tidings: there is such a user already\n";
+    let expected_error = "tidings: user already exists\n";
     assert_fails(add, "another password\n", expected_error);
     let list = run_ok("user list", "");
     assert!(list.starts_with("NAME   CREATED\nalice  20"), "{list}");
@@ -221,7 +221,7 @@ fn exercise_account_commands(data_dir: &str) {
     assert!(run_ok("session list --user alice", "").contains(session));
     assert!(run_ok("session list", "").contains(session));
     let revoke = format!("session revoke {session}");
-    assert_eq!(run_ok(&revoke, ""), "ended the session\n");
+    assert_eq!(run_ok(&revoke, ""), "revoked the session\n");
     assert_fails(&revoke, "", "tidings: there is no such session\n");
 
     run_ok("session create alice", "");
@@ -237,7 +237,7 @@ fn exercise_account_commands(data_dir: &str) {
     let list = run_ok("key list", "");
     assert!(list.contains(id), "{list}");
     assert!(list.contains("my shop  emit,read"), "{list}");
-    assert_eq!(run_ok(&format!("key revoke {id}"), ""), "ended the key\n");
+    assert_eq!(run_ok(&format!("key revoke {id}"), ""), "revoked the key\n");
     assert_eq!(json("key list --json"), serde_json::json!({"keys": []}));
 }
 
@@ -271,7 +271,7 @@ fn unreachable_node_exits_69() {
     let data_dir = nowhere.to_str().unwrap();
     let output = tidings(&["user", "list", "--data-dir", data_dir], "");
     assert_eq!(exit_code(&output), 69);
-    assert!(stderr(&output).contains("no daemon runs and there is no folder"));
+    assert!(stderr(&output).contains("no daemon is running and the data directory"));
     assert!(
         !nowhere.exists(),
         "a wrong path must not become an empty node"
@@ -330,7 +330,7 @@ impl Daemon {
         while UnixStream::connect(data_dir.join("tidings.sock")).is_err() {
             assert!(
                 started_at.elapsed() < Duration::from_secs(60),
-                "it does not start"
+                "the daemon did not start"
             );
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -96,7 +96,7 @@ fn modules_depend_only_on_lower_layers() {
                 if let Some(above) = layer_of(&name).filter(|other| *other > own) {
                     let above = &layers[above];
                     violations.push(format!(
-                        "{} uses {above}, which stands above",
+                        "{} uses {above}, which is in a higher layer",
                         path.display()
                     ));
                 }

@@ -59,17 +59,14 @@ impl<'a> RowReader<'a> {
     pub(crate) fn new(tree: &'static str, bytes: &'a [u8]) -> Result<Self, StoreError> {
         match bytes.split_first() {
             Some((&VERSION, remaining)) => Ok(Self { tree, remaining }),
-            Some((found, _)) => Err(corrupt_row(
-                tree,
-                format!("value version {found} is not known"),
-            )),
-            None => Err(corrupt_row(tree, "it is empty".to_owned())),
+            Some((found, _)) => Err(corrupt_row(tree, format!("unknown value version {found}"))),
+            None => Err(corrupt_row(tree, "the value is empty".to_owned())),
         }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], StoreError> {
         let Some((head, remaining)) = self.remaining.split_at_checked(len) else {
-            return Err(corrupt_row(self.tree, "it ends early".to_owned()));
+            return Err(corrupt_row(self.tree, "the value is truncated".to_owned()));
         };
         self.remaining = remaining;
         Ok(head)
@@ -113,14 +110,14 @@ impl<'a> RowReader<'a> {
         }
         Err(corrupt_row(
             self.tree,
-            format!("{} bytes follow its end", self.remaining.len()),
+            format!("{} unexpected trailing bytes", self.remaining.len()),
         ))
     }
 }
 
 /// Decodes a stored key or value as UTF-8.
 pub(crate) fn decode_string(tree: &'static str, bytes: &[u8]) -> Result<String, StoreError> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| corrupt_row(tree, "it is not UTF-8".to_owned()))
+    String::from_utf8(bytes.to_vec()).map_err(|_| corrupt_row(tree, "invalid UTF-8".to_owned()))
 }
 
 pub(crate) fn corrupt_row(tree: &'static str, detail: String) -> StoreError {

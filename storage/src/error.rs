@@ -22,8 +22,9 @@ pub enum OpenError {
     /// The store is corrupt and could not be rebuilt. A copy was saved before any repair; the
     /// directory itself may have lost its sled snapshot, which sled rebuilds from its log.
     #[error(
-        "the store in {path} is damaged ({detail}); {attempted}; a copy of it as it was found is in \
-         {copy_path}; restore a backup into an empty data folder, or move {path} away to begin empty"
+        "the store in {path} is damaged ({detail}); {attempted}; an unmodified copy is in \
+         {copy_path}; restore a backup into an empty data directory, or move {path} away to start \
+         empty"
     )]
     Corrupt {
         /// The store's directory.
@@ -48,7 +49,7 @@ pub enum OpenError {
 
     /// A newer tidings wrote this store.
     #[error(
-        "the store in {path} has format {found}, this program reads up to {supported}: \
+        "the store in {path} has format {found}, but this version reads only up to {supported}; \
          run the newer tidings that wrote it"
     )]
     UnsupportedFormat {
@@ -62,8 +63,9 @@ pub enum OpenError {
 
     /// The store is corrupt and the disk is too full to save a copy, so no repair was attempted.
     #[error(
-        "the store in {path} is damaged ({detail}) and a copy of it needs {needed} bytes where \
-         {free} are free: make room and start again, nothing was changed"
+        "the store in {path} is damaged ({detail}); saving a copy before the repair needs \
+         {needed} bytes, but only {free} are free; free disk space and start again (nothing was \
+         changed)"
     )]
     DiskFull {
         /// The store's directory.
@@ -112,7 +114,7 @@ pub enum StoreError {
     },
 
     /// A stored row cannot be decoded. Nothing changed, and other rows are not affected.
-    #[error("a row of {tree} cannot be read: {detail}")]
+    #[error("cannot decode a row of {tree}: {detail}")]
     CorruptRow {
         /// The table or file that holds the row.
         tree: &'static str,
@@ -129,7 +131,7 @@ pub enum StoreError {
     },
 
     /// Another backup is in progress. Nothing changed.
-    #[error("another backup is being taken")]
+    #[error("another backup is in progress")]
     BackupInProgress,
 
     /// The storage thread has made no progress for several seconds, or a durable write is blocked

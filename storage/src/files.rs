@@ -158,14 +158,11 @@ impl ChecksummedFile {
         let Some((sum, content)) = rest.and_then(<[u8]>::split_first_chunk::<8>) else {
             return Err(corrupt_row(
                 description,
-                format!("it does not begin like a {description}"),
+                format!("the file is not a {description}"),
             ));
         };
         if u64::from_be_bytes(*sum) != checksum(content) {
-            return Err(corrupt_row(
-                description,
-                "its checksum does not match".to_owned(),
-            ));
+            return Err(corrupt_row(description, "checksum mismatch".to_owned()));
         }
         Ok(content)
     }

@@ -154,7 +154,7 @@ impl StorageHealth {
         if self.failure.set(reason.to_owned()).is_ok() {
             tracing::error!(
                 reason,
-                "storage failed; every call is refused until a restart"
+                "storage failed; all calls are rejected until a restart"
             );
         }
     }
@@ -181,7 +181,7 @@ mod tests {
             health.heartbeat();
             health.writer_heartbeat();
             health.sample();
-            assert_eq!(health.fault(), None, "both move");
+            assert_eq!(health.fault(), None, "both threads have heartbeats");
         };
         let check = |heartbeat: fn(&StorageHealth), after: Duration, stuck: StorageFault<'_>| {
             let samples = after.as_millis() / WATCHDOG_INTERVAL.as_millis();

@@ -268,9 +268,9 @@ impl Mongo {
         if changed {
             match self.health() {
                 MongoHealth::Degraded { reason, .. } => {
-                    tracing::warn!(reason, "MongoDB is in trouble")
+                    tracing::warn!(reason, "MongoDB is degraded")
                 }
-                MongoHealth::Unknown | MongoHealth::Up => tracing::info!("MongoDB is there"),
+                MongoHealth::Unknown | MongoHealth::Up => tracing::info!("MongoDB is available"),
             }
         }
     }
@@ -358,8 +358,10 @@ impl Mongo {
         self.0.is_lagging.store(is_lagging, Relaxed);
         if is_lagging {
             let seconds = lag.as_secs();
-            let reason =
-                format!("most members are {seconds} s behind: changes are told late or not at all");
+            let reason = format!(
+                "the majority of members is {seconds} s behind; change streams are delayed or \
+                     silent"
+            );
             self.record_failure("replica set", &reason);
         } else {
             self.record_success("replica set");

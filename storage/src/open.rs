@@ -110,8 +110,9 @@ pub(crate) fn open(config: StoreConfig) -> Result<(OpenedStore, OpenReport), Ope
     let files = StorePaths::new(&config.path).map_err(io_error("find", &config.path))?;
     create_private_dir(&files.root).map_err(io_error("create", &files.root))?;
     let lock = Arc::new(take_lock(&files)?);
-    quarantine::remove_unfinished(&files).map_err(io_error("clear up beside", &files.root))?;
-    upgrade::finish(&files).map_err(io_error("bring to today's format", &files.root))?;
+    quarantine::remove_unfinished(&files)
+        .map_err(io_error("remove the partial copy of", &files.root))?;
+    upgrade::finish(&files).map_err(io_error("upgrade the format of", &files.root))?;
     let last = RunState::read(&files);
     let existing_copy = quarantine::existing_copy(&files);
     let boot_id = boot_id();
@@ -239,11 +240,13 @@ impl Opener<'_> {
             copy_path: copy_path.clone(),
         };
         if damage.hung {
-            let attempted = "it was not rebuilt, as sled still holds it";
+            let attempted = "it was not rebuilt, because sled is hung and still holds it";
             return Err(corrupt(attempted.to_owned()));
         }
         if !self.has_log() {
-            return Err(corrupt("there is nothing to rebuild it from".to_owned()));
+            return Err(corrupt(
+                "it cannot be rebuilt without sled's log".to_owned(),
+            ));
         }
         remove_derived(&self.files.sled()).map_err(io_error("remove the snapshot of", root))?;
         let expected = Expectations {
@@ -254,12 +257,12 @@ impl Opener<'_> {
             Ok(loaded) => {
                 tracing::warn!(
                     kept = %copy_path.display(),
-                    "the store was rebuilt; rows may be missing or older than they were"
+                    "the store was rebuilt; rows may be missing or stale"
                 );
                 Ok((loaded, copy_path))
             }
             Err(AttemptError::Corrupt(Corruption { detail, .. })) => Err(corrupt(format!(
-                "rebuilding it from sled's log did not help ({detail})"
+                "rebuilding it from sled's log failed ({detail})"
             ))),
             Err(AttemptError::Other(error)) => Err(error),
         }

@@ -164,20 +164,21 @@ impl Store {
             }
             Some(StorageFault::WriterStalled(stalled)) if !needs_restart => {
                 let stalled = stalled.as_secs();
-                let reason = format!(
-                    "storage has not written for {stalled} s: what must be kept is refused"
-                );
+                let reason =
+                    format!("storage has not written for {stalled} s: durable writes are rejected");
                 return Health::Degraded(reason + &cause);
             }
             Some(StorageFault::ThreadStalled(stalled) | StorageFault::WriterStalled(stalled)) => {
                 let stalled = stalled.as_secs();
-                return Health::Stalled(format!("storage has not moved for {stalled} s{cause}"));
+                return Health::Stalled(format!(
+                    "storage has made no progress for {stalled} s{cause}"
+                ));
             }
         }
         let (free, needed) = health.disk_space();
         if free < needed {
             return Health::Degraded(format!(
-                "disk nearly full: {free} bytes free, writes are refused below {needed}"
+                "disk nearly full: {free} bytes free, writes are rejected below {needed}"
             ));
         }
         Health::Ok

@@ -25,7 +25,10 @@ impl Balancer {
         let listener = TcpListener::bind(address)
             .await
             .unwrap_or_else(|e| panic!("cannot listen on {address}: {e}"));
-        let address = listener.local_addr().expect("it is bound").to_string();
+        let address = listener
+            .local_addr()
+            .expect("listener has a local address")
+            .to_string();
         let servers = servers.iter().map(|server| (*server).to_owned()).collect();
         Balancer {
             address,

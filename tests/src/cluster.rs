@@ -97,7 +97,7 @@ impl Cluster {
     /// Starts the first node, then all others in parallel, and waits until all are in sync.
     pub async fn start(self) -> RunningCluster {
         let mut nodes = self.nodes.into_iter();
-        let (name, node) = nodes.next().expect("a cluster has a node");
+        let (name, node) = nodes.next().expect("a cluster needs at least one node");
         let first = node.start().await;
         let seed = first.cluster_address().to_owned();
         let others = nodes.map(|(name, node)| {
@@ -189,7 +189,7 @@ impl RunningCluster {
             };
             assert!(
                 started_at.elapsed() < DEFAULT_TIMEOUT,
-                "not in step within {DEFAULT_TIMEOUT:?}: {lagging:#}"
+                "cluster not in sync within {DEFAULT_TIMEOUT:?}: {lagging:#}"
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -206,7 +206,7 @@ impl RunningCluster {
         while self[observer].peer_status(peer).await["alive"] != json!(alive) {
             assert!(
                 started_at.elapsed() < DEFAULT_TIMEOUT,
-                "{observer} does not see within {DEFAULT_TIMEOUT:?} that {peer} is alive: {alive}"
+                "{observer} did not report {peer} with alive = {alive} within {DEFAULT_TIMEOUT:?}"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -227,7 +227,7 @@ impl RunningCluster {
             }
             assert!(
                 started_at.elapsed() < SLOT_ASSIGNMENT_TIMEOUT,
-                "no owners and copies of all slots within {SLOT_ASSIGNMENT_TIMEOUT:?}: {:#?}",
+                "slots not owned and replicated within {SLOT_ASSIGNMENT_TIMEOUT:?}: {:#?}",
                 views.iter().map(slot_summary).collect::<Vec<_>>()
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -342,7 +342,10 @@ impl RunningNode {
     /// Connects a client as `user`, on a node with authentication disabled.
     pub async fn connect_as(&self, user: &str) -> SioClient {
         let connecting = self.client().auth(json!({"userId": user}));
-        connecting.connect().await.expect("anybody may connect")
+        connecting
+            .connect()
+            .await
+            .expect("failed to connect without credentials")
     }
 
     /// Connects a client as `user` and subscribes it to `news:TOPIC`.

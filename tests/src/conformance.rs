@@ -71,7 +71,7 @@ impl ConformanceServer {
 
     /// Starts a single server with extra arguments.
     pub async fn start_with(profile: Profile, args: &[&str]) -> ConformanceServer {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let mut process = spawn(profile, args, dir.path(), "log");
         let address = wait_for_address(&mut process, LISTENING_PREFIX).await;
         ConformanceServer {
@@ -84,8 +84,8 @@ impl ConformanceServer {
 
     /// Starts a cluster of three servers behind a load balancer.
     pub async fn start_clustered(profile: Profile) -> ConformanceServer {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
-        fs::write(dir.path().join("key"), new_key()).expect("the folder can be written");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        fs::write(dir.path().join("key"), new_key()).expect("failed to write the cluster key");
         let (mut processes, mut addresses) = (Vec::new(), Vec::new());
         let mut seeds: Vec<String> = Vec::new();
         for name in ["n1", "n2", "n3"] {
@@ -97,7 +97,7 @@ impl ConformanceServer {
                 port::address(),
             );
             let file = dir.path().join(format!("{name}.toml"));
-            fs::write(&file, config).expect("the folder can be written");
+            fs::write(&file, config).expect("failed to write the configuration");
             let file = file.to_str().expect("a path in UTF-8");
             let log = format!("{name}.log");
             let mut process = spawn(profile, &["--config", file], dir.path(), &log);

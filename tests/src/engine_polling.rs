@@ -36,7 +36,7 @@ impl EnginePolling {
         let packet = response.text();
         let json = packet
             .strip_prefix('0')
-            .unwrap_or_else(|| panic!("not an open: {packet:?}"));
+            .unwrap_or_else(|| panic!("expected an open packet, got {packet:?}"));
         let handshake: Value =
             serde_json::from_str(json).unwrap_or_else(|e| panic!("{json:?}: {e}"));
         let sid = handshake["sid"]
@@ -108,12 +108,7 @@ impl EnginePolling {
     /// Polls once and returns the packets received.
     pub async fn poll(&self) -> Vec<String> {
         let response = self.get().await;
-        assert_eq!(
-            response.status,
-            200,
-            "a poll was refused: {}",
-            response.text()
-        );
+        assert_eq!(response.status, 200, "poll failed: {}", response.text());
         response
             .text()
             .split(SEPARATOR)
@@ -126,7 +121,7 @@ impl EnginePolling {
         let mut http = RawHttp::connect(&self.address).await;
         http.send_request("GET", &self.target(), &[], b"")
             .await
-            .expect("a GET can be sent");
+            .expect("failed to send the GET");
         http
     }
 }

@@ -56,7 +56,7 @@ impl EngineWs {
     pub async fn connect(address: &str, path: &str, query: &str) -> EngineWs {
         EngineWs::try_connect(address, path, query, &[])
             .await
-            .unwrap_or_else(|error| panic!("{path}?{query} was refused: {error:?}"))
+            .unwrap_or_else(|error| panic!("upgrade of {path}?{query} was rejected: {error:?}"))
     }
 
     /// Connects with the given query and headers.
@@ -73,9 +73,7 @@ impl EngineWs {
                 body: format!("cannot connect to {address}: {error}"),
                 retry_after: None,
             })?;
-        stream
-            .set_nodelay(true)
-            .expect("a socket takes its options");
+        stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
         EngineWs::from_stream(Box::new(stream), address, path, query, headers).await
     }
 
@@ -96,7 +94,7 @@ impl EngineWs {
         {
             Ok(Ok((stream, _))) => Ok(EngineWs { stream }),
             Ok(Err(error)) => Err(upgrade_error(error)),
-            Err(_) => panic!("no answer to the upgrade within {DEFAULT_TIMEOUT:?}"),
+            Err(_) => panic!("no response to the upgrade within {DEFAULT_TIMEOUT:?}"),
         }
     }
 
@@ -105,7 +103,7 @@ impl EngineWs {
         let packet = self.text().await;
         let json = packet
             .strip_prefix('0')
-            .unwrap_or_else(|| panic!("not an open: {packet:?}"));
+            .unwrap_or_else(|| panic!("expected an open packet, got {packet:?}"));
         serde_json::from_str(json).unwrap_or_else(|e| panic!("{json:?}: {e}"))
     }
 
@@ -129,21 +127,21 @@ impl EngineWs {
             async { while !matches!(self.stream.next().await, Some(Ok(Message::Pong(_)))) {} };
         timeout(DEFAULT_TIMEOUT, pong)
             .await
-            .unwrap_or_else(|_| panic!("no pong came within {DEFAULT_TIMEOUT:?}"));
+            .unwrap_or_else(|_| panic!("no pong within {DEFAULT_TIMEOUT:?}"));
     }
 
     /// Returns the next message or the close. Panics after `DEFAULT_TIMEOUT`.
     pub async fn recv(&mut self) -> Incoming {
         timeout(DEFAULT_TIMEOUT, self.next())
             .await
-            .unwrap_or_else(|_| panic!("nothing came within {DEFAULT_TIMEOUT:?}"))
+            .unwrap_or_else(|_| panic!("nothing received within {DEFAULT_TIMEOUT:?}"))
     }
 
     /// Returns the next packet, which must be text.
     pub async fn text(&mut self) -> String {
         match self.recv().await {
             Incoming::Text(text) => text,
-            other => panic!("a text packet was due, came {other:?}"),
+            other => panic!("expected a text packet, got {other:?}"),
         }
     }
 
@@ -153,7 +151,7 @@ impl EngineWs {
         loop {
             assert!(
                 started_at.elapsed() < DEFAULT_TIMEOUT,
-                "only pings came within {DEFAULT_TIMEOUT:?}"
+                "received only pings for {DEFAULT_TIMEOUT:?}"
             );
             let text = self.text().await;
             if text != "2" {
@@ -178,7 +176,7 @@ impl EngineWs {
     pub async fn binary(&mut self) -> Bytes {
         match self.recv().await {
             Incoming::Binary(bytes) => bytes,
-            other => panic!("a binary message was due, came {other:?}"),
+            other => panic!("expected a binary message, got {other:?}"),
         }
     }
 
@@ -194,7 +192,7 @@ impl EngineWs {
             match self.recv().await {
                 Incoming::Closed(frame) => return frame,
                 Incoming::Text(text) if text == "2" => {}
-                other => panic!("the end was due, came {other:?}"),
+                other => panic!("expected the connection to close, got {other:?}"),
             }
         }
     }
@@ -202,7 +200,7 @@ impl EngineWs {
     /// Asserts that nothing arrives for `duration`.
     pub async fn assert_silent_for(&mut self, duration: Duration) {
         if let Ok(incoming) = timeout(duration, self.next()).await {
-            panic!("nothing was due for {duration:?}, came {incoming:?}");
+            panic!("expected silence for {duration:?}, got {incoming:?}");
         }
     }
 
@@ -229,10 +227,10 @@ impl EngineWs {
 
 fn request(host: &str, path: &str, query: &str, headers: &[(String, String)]) -> Request {
     let url = format!("ws://{host}{path}?{query}");
-    let mut request = url.into_client_request().expect("a legal URL");
+    let mut request = url.into_client_request().expect("invalid URL");
     for (name, value) in headers {
-        let name = HeaderName::try_from(name.as_str()).expect("a legal header name");
-        let value = HeaderValue::try_from(value.as_str()).expect("a legal header value");
+        let name = HeaderName::try_from(name.as_str()).expect("invalid header name");
+        let value = HeaderValue::try_from(value.as_str()).expect("invalid header value");
         request.headers_mut().append(name, value);
     }
     request

@@ -52,7 +52,7 @@ impl ExpressApp {
         let session_id = response.json()["sessionID"].as_str().map(str::to_owned);
         WebLogin {
             session: SessionCreds {
-                session_id: session_id.expect("a login has a session"),
+                session_id: session_id.expect("login response has no session id"),
                 user_id: user.to_owned(),
             },
             cookie: response.cookie(),

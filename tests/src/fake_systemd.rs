@@ -20,9 +20,9 @@ pub struct FakeSystemd {
 impl FakeSystemd {
     /// Binds a new notification socket.
     pub fn new() -> FakeSystemd {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let path = dir.path().join("notify");
-        let socket = UnixDatagram::bind(&path).expect("a socket can be made");
+        let socket = UnixDatagram::bind(&path).expect("failed to bind the notification socket");
         FakeSystemd {
             socket,
             path,
@@ -40,14 +40,14 @@ impl FakeSystemd {
     pub async fn next(&self) -> String {
         self.next_within(DEFAULT_TIMEOUT)
             .await
-            .expect("the node says something")
+            .expect("no sd_notify message received in time")
     }
 
     /// Returns the next message, or `None` if none arrives within `time`.
     pub async fn next_within(&self, time: Duration) -> Option<String> {
         let mut message = [0; 4096];
         let received = timeout(time, self.socket.recv(&mut message)).await.ok()?;
-        let length = received.expect("the socket can be read");
+        let length = received.expect("failed to read the notification socket");
         Some(String::from_utf8_lossy(&message[..length]).into_owned())
     }
 

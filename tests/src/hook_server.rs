@@ -83,8 +83,8 @@ impl HookServer {
     /// Starts listening, on the previous address if there was one.
     pub async fn listen(&mut self) {
         let listener = TcpListener::bind(&self.address).await;
-        let listener = listener.expect("the address is free");
-        let address = listener.local_addr().expect("it is bound");
+        let listener = listener.expect("failed to bind the hook server");
+        let address = listener.local_addr().expect("listener has a local address");
         self.address = address.to_string();
         let state = self.state.clone();
         self.task = Some(tokio::spawn(async move {
@@ -144,7 +144,7 @@ impl HookServer {
             events.filter(|it| it["event"] == event).collect::<Vec<_>>()
         };
         eventually(
-            &format!("{count} times {event:?} in {DEFAULT_TIMEOUT:?}"),
+            &format!("{count} {event:?} events within {DEFAULT_TIMEOUT:?}"),
             async || all().len() >= count,
         )
         .await;
@@ -173,7 +173,7 @@ async fn handle_request(
     let signature = signature.unwrap_or_default().to_owned();
     let body = request.into_body().collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    let parsed: Value = serde_json::from_slice(&body).expect("a request is JSON");
+    let parsed: Value = serde_json::from_slice(&body).expect("hook request is not JSON");
     let events = parsed["events"].as_array().cloned().unwrap_or_default();
     lock(&state.requests).push(HookRequest {
         path,
@@ -204,7 +204,7 @@ async fn handle_request(
         .status(status)
         .header("Location", "/elsewhere")
         .body(Full::from(body.to_string()));
-    Ok(response.expect("it is a response"))
+    Ok(response.expect("failed to build the response"))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

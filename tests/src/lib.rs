@@ -106,14 +106,14 @@ pub fn tmpfs_dir(prefix: &str) -> tempfile::TempDir {
         true => builder.tempdir_in(TMPFS_PATH),
         false => builder.tempdir(),
     };
-    dir.expect("a temporary folder can be made")
+    dir.expect("failed to create a temporary directory")
 }
 
 /// Asserts that less than `limit` has elapsed since `since`.
 #[track_caller]
 pub fn assert_within(limit: Duration, since: Instant) {
     let elapsed = since.elapsed();
-    assert!(elapsed < limit, "it took {elapsed:?}");
+    assert!(elapsed < limit, "took too long: {elapsed:?}");
 }
 
 /// Polls `condition` every 20 ms until it is true. Panics with `what` after [`DEFAULT_TIMEOUT`].
@@ -135,7 +135,7 @@ where
     while !condition().await {
         assert!(
             started_at.elapsed() < timeout,
-            "not so within {timeout:?}: {what}"
+            "timed out after {timeout:?} waiting for: {what}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

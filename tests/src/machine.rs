@@ -49,12 +49,12 @@ impl Machine {
         let base = workspace().join(".tools/debian");
         assert!(
             base.join("usr/bin/systemctl").exists(),
-            "no .tools/debian: `tests/run --long` makes it"
+            "no .tools/debian: `tests/run --long` creates it"
         );
         let dir = tempfile::Builder::new()
             .prefix("tidings-machine-")
             .tempdir()
-            .expect("a temporary folder can be made");
+            .expect("failed to create a temporary directory");
         let machine = Machine {
             dir,
             container: None,
@@ -81,8 +81,8 @@ impl Machine {
     /// Writes a file in the container, creating its parent directories.
     pub fn write(&self, path: &str, text: &str) {
         let path = self.path(path);
-        let parent_dir = path.parent().expect("it is below the root");
-        fs::create_dir_all(parent_dir).expect("it can be made");
+        let parent_dir = path.parent().expect("path has no parent directory");
+        fs::create_dir_all(parent_dir).expect("failed to create the parent directory");
         fs::write(&path, text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     }
 
@@ -94,16 +94,17 @@ impl Machine {
 
     /// Boots the container and waits until systemd has finished starting up.
     pub fn boot(&mut self) {
-        let log = fs::File::create(self.dir.path().join("console")).expect("it can be made");
+        let log = fs::File::create(self.dir.path().join("console"))
+            .expect("failed to create the console log");
         let mut nspawn = Command::new("systemd-nspawn");
         nspawn
             .args(["--quiet", "--keep-unit", "--register=no", "--boot"])
             .args(["--console=pipe", "--directory"])
             .arg(self.root())
             .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a handle can be duplicated"))
+            .stdout(log.try_clone().expect("failed to duplicate the log handle"))
             .stderr(log);
-        let nspawn = nspawn.spawn().expect("systemd-nspawn runs");
+        let nspawn = nspawn.spawn().expect("failed to run systemd-nspawn");
         let started_at = Instant::now();
         let mut container = Container {
             nspawn,
@@ -127,7 +128,7 @@ impl Machine {
         let console = || fs::read_to_string(self.dir.path().join("console")).unwrap_or_default();
         assert!(
             started_at.elapsed() < BOOT_TIMEOUT,
-            "it does not boot:\n{}",
+            "container did not boot:\n{}",
             console()
         );
         std::thread::sleep(Duration::from_millis(100));
@@ -168,10 +169,16 @@ impl Machine {
     /// Returns the host pid of a unit's main process.
     pub fn main_pid(&self, unit: &str) -> u32 {
         let inner = self.property(unit, "MainPID");
-        let init_pid = self.container.as_ref().expect("it is booted").init_pid;
+        let init_pid = self
+            .container
+            .as_ref()
+            .expect("container is not booted")
+            .init_pid;
         let namespace = |id: &str| fs::read_link(format!("/proc/{id}/ns/pid")).ok();
         let machine_namespace = namespace(&init_pid.to_string());
-        let processes = fs::read_dir("/proc").expect("/proc is there").flatten();
+        let processes = fs::read_dir("/proc")
+            .expect("failed to read /proc")
+            .flatten();
         let ids = processes.filter_map(|entry| entry.file_name().into_string().ok());
         let mut found = ids.filter(|id| {
             let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
@@ -196,7 +203,7 @@ impl Machine {
             }
             assert!(
                 started_at.elapsed() < within,
-                "{command:?} does not go well: {}\n{}",
+                "{command:?} did not succeed in time: {}\n{}",
                 result.output,
                 self.journal()
             );
@@ -213,7 +220,7 @@ impl Machine {
     /// Copies a package into the container and returns its path there; see [`package`].
     pub fn copy_package(&self, package: &Path) -> String {
         let name = package.file_name().expect("a file").to_string_lossy();
-        fs::copy(package, self.path("/root").join(&*name)).expect("it can be copied");
+        fs::copy(package, self.path("/root").join(&*name)).expect("failed to copy the package");
         format!("/root/{name}")
     }
 }
@@ -227,10 +234,7 @@ impl Default for Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() && self.container.is_some() {
-            eprintln!(
-                "--- log of the service ---\n{}\n--- end ---",
-                self.journal()
-            );
+            eprintln!("--- service log ---\n{}\n--- end ---", self.journal());
         }
         if let Some(mut container) = self.container.take() {
             // Killing init kills every process in the container.
@@ -255,7 +259,9 @@ pub fn package_of(program: &str, version: &str) -> PathBuf {
     let mut dirs = test.ancestors().map(|dir| dir.join("packages"));
     let dir = dirs.find(|dir| dir.is_dir());
     let dir = dir.expect("no packages: `tests/run --long` builds them");
-    let files = fs::read_dir(&dir).expect("it can be read").flatten();
+    let files = fs::read_dir(&dir)
+        .expect("failed to read the package directory")
+        .flatten();
     let mut paths = files.map(|file| file.path());
     let found = paths.find(|path| path.to_string_lossy().contains(&name));
     found.unwrap_or_else(|| panic!("no {name}*.deb in {}", dir.display()))

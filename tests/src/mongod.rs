@@ -122,7 +122,7 @@ impl Mongod {
     /// Makes this member the primary.
     pub async fn step_up(&self) {
         let admin = self.direct_connection().await;
-        eventually_within(START_TIMEOUT, "it is elected", async || {
+        eventually_within(START_TIMEOUT, "the member is elected", async || {
             // The command fails while the member is lagging.
             let _ = admin.run_command(doc! { "replSetStepUp": 1 }).await;
             is_primary(&admin).await
@@ -158,7 +158,7 @@ impl Mongod {
     pub async fn add_user(&self, database: &str, name: &str, password: &str, roles: Vec<Document>) {
         let create = doc! { "createUser": name, "pwd": password, "roles": roles };
         let result = self.database(database).await.run_command(create).await;
-        result.expect("a user can be made");
+        result.expect("failed to create the user");
     }
 
     /// Returns a connection string for `database`, without credentials.
@@ -208,10 +208,10 @@ impl Mongod {
 
     /// Makes the primary step down. It becomes electable again after `duration`.
     pub async fn step_down(&self, duration: Duration) {
-        let seconds = i64::try_from(duration.as_secs()).expect("a pause is short");
+        let seconds = i64::try_from(duration.as_secs()).expect("step-down duration is too long");
         let down = doc! { "replSetStepDown": seconds, "force": true };
         let result = self.direct_connection().await.run_command(down).await;
-        result.expect("a primary can step down");
+        result.expect("failed to step down");
     }
 
     async fn start_with_users(kind: ServerOptions) -> Mongod {
@@ -225,7 +225,7 @@ impl Mongod {
         // MongoDB's localhost exception allows creating the first user without credentials.
         let first = client(&mongod.uri("")).await;
         let result = first.database("admin").run_command(create).await;
-        result.expect("the first user can be made");
+        result.expect("failed to create the root user");
         mongod
     }
 
@@ -248,7 +248,7 @@ impl Mongod {
             } = Certificate::new();
             for (name, text) in [(CERTIFICATE_FILE, chain + &key), (CA_FILE, ca_pem)] {
                 let written = std::fs::write(dir.path().join(name), text);
-                written.expect("the test's folder can be written");
+                written.expect("failed to write the TLS files");
             }
         }
         let port = port::free();
@@ -277,7 +277,7 @@ impl Mongod {
 
     async fn wait_until_primary(&self) {
         let admin = self.direct_connection().await;
-        eventually("it is the primary", async || is_primary(&admin).await).await;
+        eventually("the server is primary", async || is_primary(&admin).await).await;
     }
 
     /// Connects directly to this server's `admin` database, whatever its replica set state.
@@ -337,7 +337,7 @@ async fn client(uri: &str) -> Client {
 async fn initiate(admin: &Database, members: Vec<Document>) {
     let set = doc! { "replSetInitiate": { "_id": REPLICA_SET_NAME, "members": members } };
     let result = admin.run_command(set).await;
-    result.expect("a replica set can be made");
+    result.expect("failed to initiate the replica set");
 }
 
 async fn is_primary(admin: &Database) -> bool {
@@ -347,7 +347,7 @@ async fn is_primary(admin: &Database) -> bool {
 
 fn spawn(kind: ServerOptions, port: u16, dir: &Path) -> Process {
     let data = dir.join("data");
-    std::fs::create_dir_all(&data).expect("the test's folder can be written");
+    std::fs::create_dir_all(&data).expect("failed to create the data directory");
     let command = command(kind, port, &data);
     Process::spawn("mongod", command, &dir.join("log"))
 }
@@ -397,7 +397,7 @@ pub fn binary() -> PathBuf {
     let path = std::env::var_os("MONGOD_BIN").map_or_else(|| installed.into(), PathBuf::from);
     assert!(
         path.exists(),
-        "no {}: run `tests/run --setup` first, or name a mongod in MONGOD_BIN",
+        "{} not found: run `tests/run --setup` first, or set MONGOD_BIN",
         path.display()
     );
     path
@@ -406,5 +406,5 @@ pub fn binary() -> PathBuf {
 /// Awaits `future`, and panics with `what` after `DEFAULT_TIMEOUT`.
 async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     let result = tokio::time::timeout(DEFAULT_TIMEOUT, future).await;
-    result.unwrap_or_else(|_| panic!("not within {DEFAULT_TIMEOUT:?}: {what}"))
+    result.unwrap_or_else(|_| panic!("timed out after {DEFAULT_TIMEOUT:?} waiting for: {what}"))
 }

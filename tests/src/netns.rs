@@ -51,7 +51,7 @@ impl Network {
 
     /// Returns the IP address of the namespace at `index`.
     pub fn address(&self, index: usize) -> Ipv4Addr {
-        let last = u8::try_from(index + 1).expect("a small network");
+        let last = u8::try_from(index + 1).expect("too many namespaces for a /24");
         self.host(last)
     }
 
@@ -163,7 +163,7 @@ fn free_subnet(start: u32) -> [u8; 3] {
     let subnet = |n: u32| [10, 64 + (n >> 8 & 127) as u8, n as u8];
     let is_free = |[a, b, c]: &[u8; 3]| !taken.contains(&format!(" {a}.{b}.{c}."));
     let mut free = (start..start + 1000).map(subnet).filter(is_free);
-    free.next().expect("most are free")
+    free.next().expect("no free subnet")
 }
 
 /// Removes the namespaces and bridges of processes that no longer exist.

@@ -57,7 +57,7 @@ impl Node {
         let dir = tempfile::Builder::new()
             .prefix("tidings-test-")
             .tempdir()
-            .expect("a temporary folder can be made");
+            .expect("failed to create a temporary directory");
         Node::in_dir(dir)
     }
 
@@ -125,7 +125,7 @@ impl Node {
     /// Writes a file next to the configuration file, and returns its path.
     pub fn file(&self, name: &str, contents: &str) -> String {
         let path = self.dir.path().join(name);
-        fs::write(&path, contents).expect("the test's folder can be written");
+        fs::write(&path, contents).expect("failed to write the file");
         path.to_str().expect("a path in UTF-8").to_owned()
     }
 
@@ -174,11 +174,13 @@ impl Node {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap_or_else(|e| panic!("cannot run tidings {args:?}: {e}"));
-        let mut stdin = child.stdin.take().expect("it was asked for");
+        let mut stdin = child.stdin.take().expect("stdin is piped");
         // A command that does not read stdin may have exited already.
         let _ = stdin.write_all(input.as_bytes());
         drop(stdin);
-        let output = child.wait_with_output().expect("a child can be waited for");
+        let output = child
+            .wait_with_output()
+            .expect("failed to wait for the command");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status, text(&output.stdout), text(&output.stderr))
     }
@@ -216,9 +218,9 @@ impl Node {
         let dir = self.dir.path();
         let written = tempfile::NamedTempFile::new_in(dir)
             .and_then(|file| fs::write(file.path(), toml).map(|()| file));
-        let file = written.expect("the test's folder can be written");
+        let file = written.expect("failed to write the configuration");
         file.persist(self.config_path())
-            .expect("the test's folder can be written");
+            .expect("failed to replace the configuration");
     }
 
     fn binary_command(&self) -> Command {
@@ -313,7 +315,7 @@ impl RunningNode {
 
     /// Returns the address for other nodes. Panics if the node is not in a cluster.
     pub fn cluster_address(&self) -> &str {
-        self.cluster.as_deref().expect("it is one of several")
+        self.cluster.as_deref().expect("node is not in a cluster")
     }
 
     /// Returns all output since the first start.
@@ -398,7 +400,7 @@ impl RunningNode {
     /// Posts to `path` under `/api/v1/`, asserts a 202, and returns the response body.
     pub async fn post(&self, path: &str, body: Value) -> Value {
         let (status, response) = self.api("POST", &format!("/api/v1/{path}"), body).await;
-        assert_eq!(status, 202, "{path} was refused: {response}");
+        assert_eq!(status, 202, "POST {path} was rejected: {response}");
         response
     }
 
@@ -440,7 +442,7 @@ impl RunningNode {
     /// Creates a session from a complete request body.
     pub async fn session_with(&self, body: Value) -> SessionCreds {
         let (status, response) = self.api("POST", "/api/v1/sessions", body).await;
-        assert_eq!(status, 201, "a session was refused: {response}");
+        assert_eq!(status, 201, "failed to create a session: {response}");
         let text = |key: &str| response[key].as_str().expect("a string").to_owned();
         SessionCreds {
             session_id: text("sessionID"),
@@ -465,7 +467,7 @@ impl RunningNode {
             .auth(session.auth())
             .connect()
             .await
-            .expect("a valid session connects")
+            .expect("failed to connect with a valid session")
     }
 
     /// Connects a client that presents `recovery`. Recovery may or may not succeed.
@@ -475,7 +477,10 @@ impl RunningNode {
         recovery: &RecoveryToken,
     ) -> crate::SioClient {
         let connector = self.client().auth(session.auth()).recover(recovery);
-        connector.connect().await.expect("a valid session connects")
+        connector
+            .connect()
+            .await
+            .expect("failed to reconnect with a valid session")
     }
 
     /// Creates a session for `user` and connects a client with it.
@@ -521,7 +526,7 @@ impl RunningNode {
         let status = self.term().await;
         assert!(
             status.success(),
-            "it ended badly ({status}); its log:\n{}",
+            "node exited uncleanly ({status}); its log:\n{}",
             self.log()
         );
         self.start_again().await;

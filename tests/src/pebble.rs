@@ -75,12 +75,12 @@ impl Pebble {
         validity_secs: u64,
         (external_accounts, nonce_reject_percent): (Option<Value>, &str),
     ) -> Pebble {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let certificate = Certificate::new();
         let ports = [port, port::free()];
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);
-            fs::write(&path, text).expect("the test's folder can be written");
+            fs::write(&path, text).expect("failed to write Pebble's configuration");
             path.to_str().expect("a path in UTF-8").to_owned()
         };
         let [api, management] = ports.map(|port| format!("127.0.0.1:{port}"));
@@ -111,7 +111,7 @@ impl Pebble {
             .await;
         // Pebble logs this shortly before it actually listens.
         for port in ports {
-            eventually("pebble takes connections", async || {
+            eventually("pebble accepts connections", async || {
                 TcpStream::connect(("127.0.0.1", port)).await.is_ok()
             })
             .await;
@@ -132,7 +132,7 @@ impl Pebble {
     /// Returns the path of the CA certificate that verifies Pebble's own HTTPS server.
     pub fn ca_file(&self) -> String {
         let path = self.dir.path().join("authority.pem");
-        fs::write(&path, &self.certificate.ca_pem).expect("the test's folder can be written");
+        fs::write(&path, &self.certificate.ca_pem).expect("failed to write the CA certificate");
         path.to_str().expect("a path in UTF-8").to_owned()
     }
 

@@ -14,12 +14,12 @@ pub fn free() -> u16 {
     let port = (0..PORT_COUNT).find_map(|_| {
         let port =
             FIRST_PORT + start.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
-        let port = u16::try_from(port).expect("it is below 32,000");
+        let port = u16::try_from(port).expect("port is below 32,000");
         let address = ("127.0.0.1", port);
         let is_free = TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok();
         is_free.then_some(port)
     });
-    port.expect("a port is free")
+    port.expect("no free port")
 }
 
 /// Returns `127.0.0.1:PORT` with a port from [`free`].

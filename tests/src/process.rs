@@ -32,7 +32,7 @@ impl Process {
             .append(true)
             .open(log)
             .unwrap_or_else(|e| panic!("cannot write the log {}: {e}", log.display()));
-        let err = out.try_clone().expect("a file handle can be duplicated");
+        let err = out.try_clone().expect("failed to duplicate the log handle");
         let child = command
             .stdin(Stdio::null())
             .stdout(out)
@@ -60,7 +60,7 @@ impl Process {
     pub fn id(&self) -> u32 {
         self.child
             .as_ref()
-            .expect("the process was ended by this test")
+            .expect("process was already stopped")
             .id()
     }
 
@@ -72,11 +72,11 @@ impl Process {
     /// Panics with the log if the process has exited unexpectedly.
     pub fn assert_alive(&mut self) {
         if let Some(child) = &mut self.child
-            && let Some(status) = child.try_wait().expect("a child can be waited for")
+            && let Some(status) = child.try_wait().expect("failed to wait for the child")
         {
             self.child = None;
             panic!(
-                "{} ended by itself ({status}); its log:\n{}",
+                "{} exited unexpectedly ({status}); its log:\n{}",
                 self.name,
                 self.log()
             );
@@ -155,11 +155,11 @@ impl Process {
 
     /// Kills the process with SIGKILL, so that nothing is flushed.
     pub fn kill9(&mut self) {
-        let mut child = self.child.take().expect("the process was already ended");
+        let mut child = self.child.take().expect("process was already stopped");
         child
             .kill()
             .unwrap_or_else(|e| panic!("cannot kill {}: {e}", self.name));
-        child.wait().expect("a killed child can be waited for");
+        child.wait().expect("failed to wait for the killed child");
     }
 
     fn signal(&self, signal: Signal) {
@@ -170,8 +170,8 @@ impl Process {
     }
 
     fn try_wait(&mut self) -> Option<ExitStatus> {
-        let child = self.child.as_mut().expect("the process was already ended");
-        let status = child.try_wait().expect("a child can be waited for");
+        let child = self.child.as_mut().expect("process was already stopped");
+        let status = child.try_wait().expect("failed to wait for the child");
         if status.is_some() {
             self.child = None;
         }
@@ -182,7 +182,7 @@ impl Process {
         if started_at.elapsed() >= timeout {
             self.kill9();
             panic!(
-                "{} did not end within {timeout:?}; its log:\n{}",
+                "{} did not exit within {timeout:?}; its log:\n{}",
                 self.name,
                 self.log()
             );
@@ -195,7 +195,7 @@ impl Process {
         if self.child.is_some() {
             if !self.term_sent.load(Ordering::Relaxed) {
                 if let Some(status) = self.try_wait() {
-                    return Some(format!("ended by itself ({status})"));
+                    return Some(format!("exited unexpectedly ({status})"));
                 }
                 self.signal_term();
             }
@@ -206,12 +206,12 @@ impl Process {
                 }
                 if started_at.elapsed() >= EXIT_TIMEOUT {
                     self.kill9();
-                    return Some(format!("did not end within {EXIT_TIMEOUT:?} of SIGTERM"));
+                    return Some(format!("did not exit within {EXIT_TIMEOUT:?} of SIGTERM"));
                 }
                 std::thread::sleep(Duration::from_millis(5));
             };
             if !status.success() {
-                return Some(format!("ended badly after SIGTERM ({status})"));
+                return Some(format!("exited uncleanly after SIGTERM ({status})"));
             }
         }
         self.log()

@@ -71,7 +71,7 @@ impl CaResponse {
 
     /// Edits the JSON body in place.
     pub fn edit_json(&mut self, edit: impl FnOnce(&mut Value)) {
-        let mut body = serde_json::from_slice(&self.body).expect("the CA answers JSON");
+        let mut body = serde_json::from_slice(&self.body).expect("CA response is not JSON");
         edit(&mut body);
         self.body = body.to_string().into_bytes();
     }
@@ -99,8 +99,11 @@ impl QuirkyCa {
     ) -> QuirkyCa {
         let pebble = Arc::new(Pebble::without_nonce_rejects(challenge_port).await);
         let listener = TcpListener::bind("127.0.0.1:0").await;
-        let listener = listener.expect("there is a free port");
-        let port = listener.local_addr().expect("it is bound").port();
+        let listener = listener.expect("failed to bind a port");
+        let port = listener
+            .local_addr()
+            .expect("listener has a local address")
+            .port();
         let hooks: (Arc<RequestInterceptor>, Arc<ResponseRewriter>) =
             (Arc::new(before), Arc::new(after));
         let mut server = JoinSet::new();
@@ -160,7 +163,11 @@ async fn handle_request(
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (head, body) = request.into_parts();
-    let body = body.collect().await.expect("the node sends all").to_bytes();
+    let body = body
+        .collect()
+        .await
+        .expect("failed to read the request body")
+        .to_bytes();
     let ca_request = CaRequest {
         path: head.uri.path().to_owned(),
         payload: jws_payload(&body),
@@ -174,7 +181,7 @@ async fn handle_request(
             };
             // Pebble builds its URLs from `Host`, so they point at this proxy, and checks signed
             // URLs against it.
-            let host = header("host").expect("each request has one");
+            let host = header("host").expect("request has no Host header");
             let kind = header("content-type").unwrap_or_default();
             let stream = pebble.certificate().connect(&pebble.address()).await;
             let mut http = RawHttp::from_stream(stream, &host);
@@ -208,7 +215,7 @@ async fn handle_request(
     }
     response
         .body(Full::new(ca_response.body.into()))
-        .expect("a legal answer")
+        .expect("failed to build the response")
 }
 
 /// Decodes the payload of a JWS.

@@ -47,14 +47,16 @@ impl Response {
 
     /// Returns the `name=value` part of `Set-Cookie`. Panics if the header is missing.
     pub fn cookie(&self) -> String {
-        let set = self.header("set-cookie").expect("it sets a cookie");
+        let set = self
+            .header("set-cookie")
+            .expect("response has no Set-Cookie header");
         let (cookie, _) = set.split_once(';').unwrap_or((set, ""));
         cookie.to_owned()
     }
 
     /// Returns the body as a string. Panics if it is not UTF-8.
     pub fn text(&self) -> &str {
-        std::str::from_utf8(&self.body).expect("a text body")
+        std::str::from_utf8(&self.body).expect("body is not UTF-8")
     }
 
     /// Parses the body as JSON; an empty body is `null`. Panics with the body if it is invalid.
@@ -180,7 +182,7 @@ impl RawHttp {
         let mut byte = [0];
         match timeout(deadline, self.stream.read(&mut byte)).await {
             Ok(Ok(0) | Err(_)) => true,
-            Ok(Ok(_)) => panic!("bytes came where a close was due"),
+            Ok(Ok(_)) => panic!("expected the connection to close, got data"),
             Err(_) => panic!("the connection stayed open for {deadline:?}"),
         }
     }
@@ -201,7 +203,7 @@ impl RawHttp {
         } else if let Some(length) = response.header("content-length") {
             let length = length
                 .parse()
-                .map_err(|_| invalid_data("content-length is no number"))?;
+                .map_err(|_| invalid_data("invalid content-length"))?;
             self.read_exactly(length).await?
         } else {
             self.read_to_end().await?
@@ -214,9 +216,10 @@ impl RawHttp {
         loop {
             let line = self.read_until(b"\r\n").await?;
             let digits = std::str::from_utf8(&line)
-                .map_err(|_| invalid_data("chunk size"))?
+                .map_err(|_| invalid_data("invalid chunk size"))?
                 .trim();
-            let size = usize::from_str_radix(digits, 16).map_err(|_| invalid_data("chunk size"))?;
+            let size = usize::from_str_radix(digits, 16)
+                .map_err(|_| invalid_data("invalid chunk size"))?;
             body.extend(self.read_exactly(size).await?);
             self.read_exactly(2).await?;
             if size == 0 {
@@ -256,14 +259,14 @@ impl RawHttp {
 }
 
 fn parse_head(head: &[u8]) -> io::Result<Response> {
-    let text = std::str::from_utf8(head).map_err(|_| invalid_data("a head that is not text"))?;
+    let text = std::str::from_utf8(head).map_err(|_| invalid_data("response head is not UTF-8"))?;
     let mut lines = text.trim_end().split("\r\n");
     let status_line = lines.next().unwrap_or_default().to_owned();
     let status = status_line
         .split(' ')
         .nth(1)
         .and_then(|s| s.parse().ok())
-        .ok_or_else(|| invalid_data("a status line without a status"))?;
+        .ok_or_else(|| invalid_data("status line has no status code"))?;
     let headers = lines
         .filter_map(|line| line.split_once(':'))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))

@@ -27,8 +27,8 @@ impl DelayRelay {
     pub async fn new(local_ip: IpAddr, to: SocketAddr, delay: Duration) -> DelayRelay {
         let socket = UdpSocket::bind((local_ip, 0))
             .await
-            .expect("an address of ours");
-        let address = socket.local_addr().expect("it is bound");
+            .expect("failed to bind the relay");
+        let address = socket.local_addr().expect("socket has a local address");
         DelayRelay {
             address,
             task: tokio::spawn(forward(Arc::new(socket), local_ip, to, delay)),
@@ -64,8 +64,10 @@ async fn forward(front: Arc<UdpSocket>, local_ip: IpAddr, to: SocketAddr, delay:
             None => {
                 let back = UdpSocket::bind((local_ip, 0))
                     .await
-                    .expect("an address of ours");
-                back.connect(to).await.expect("an address is enough");
+                    .expect("failed to bind the upstream socket");
+                back.connect(to)
+                    .await
+                    .expect("failed to connect the upstream socket");
                 let back = Arc::new(back);
                 let (route, queue) = mpsc::channel(MAX_DATAGRAMS_IN_FLIGHT);
                 tasks.spawn(send_when_due(queue, back.clone(), None));

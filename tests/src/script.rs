@@ -106,9 +106,9 @@ impl Script {
             .kill_on_drop(true)
             .spawn()
             .unwrap_or_else(|e| panic!("cannot run {}: {e}", self.name));
-        let input = child.stdin.take().expect("it was asked for");
-        let output = child.stdout.take().expect("it was asked for");
-        let mut errors = child.stderr.take().expect("it was asked for");
+        let input = child.stdin.take().expect("stdin is piped");
+        let output = child.stdout.take().expect("stdout is piped");
+        let mut errors = child.stderr.take().expect("stderr is piped");
         let stderr = tokio::spawn(async move {
             let mut text = Vec::new();
             // Keep whatever was read, even after an error.
@@ -172,8 +172,9 @@ impl RunningScript {
                     self.stdout
                 )
             });
-            let Some(line) = line.expect("a script prints text") else {
-                self.fail(&format!("ended without printing {prefix}")).await;
+            let Some(line) = line.expect("failed to read the script's output") else {
+                self.fail(&format!("exited without printing {prefix}"))
+                    .await;
             };
             self.stdout.push_str(&line);
             self.stdout.push('\n');
@@ -212,7 +213,7 @@ impl RunningScript {
             .child
             .id()
             .and_then(|id| Pid::from_raw(id.cast_signed()));
-        let _ = kill_process(id.expect("it runs"), signal);
+        let _ = kill_process(id.expect("script has already exited"), signal);
     }
 
     /// Awaits `future`, and fails the test immediately if the script exits first.
@@ -221,7 +222,7 @@ impl RunningScript {
             output = future => return output,
             _ = self.child.wait() => {}
         }
-        self.fail("ended too early").await
+        self.fail("exited too early").await
     }
 
     /// Waits for the script to exit, and fails the test unless it succeeded.
@@ -236,9 +237,9 @@ impl RunningScript {
         let exit = timeout(self.deadline, self.child.wait()).await;
         let status = exit.unwrap_or_else(|_| {
             let (name, deadline) = (&self.name, self.deadline);
-            panic!("{name} did not end within {deadline:?}:\n{}", self.stdout)
+            panic!("{name} did not exit within {deadline:?}:\n{}", self.stdout)
         });
-        status.expect("a child can be waited for")
+        status.expect("failed to wait for the script")
     }
 
     async fn fail(&mut self, reason: &str) -> ! {

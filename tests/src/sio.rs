@@ -67,7 +67,7 @@ impl SioEvent {
     pub fn arg(&self) -> &Value {
         self.args
             .first()
-            .unwrap_or_else(|| panic!("{:?} came without an argument", self.name))
+            .unwrap_or_else(|| panic!("event {:?} has no argument", self.name))
     }
 }
 
@@ -104,7 +104,10 @@ impl SioClient {
 
     /// Returns the pid and offset to recover with. Panics if recovery is disabled.
     pub fn recovery(&self) -> RecoveryToken {
-        let pid = self.pid.clone().expect("recovery is on in this namespace");
+        let pid = self
+            .pid
+            .clone()
+            .expect("recovery is disabled in this namespace");
         RecoveryToken {
             pid,
             offset: self.offset.clone(),
@@ -151,7 +154,7 @@ impl SioClient {
         assert_eq!(
             reply.len(),
             1,
-            "one argument was due in the answer to {name}: {reply:?}"
+            "expected one argument in the ack of {name}: {reply:?}"
         );
         reply.remove(0)
     }
@@ -187,7 +190,7 @@ impl SioClient {
             .await;
         match packet {
             Packet::Event(event) => event,
-            other => panic!("an event was due, came {other:?}"),
+            other => panic!("expected an event, got {other:?}"),
         }
     }
 
@@ -211,7 +214,7 @@ impl SioClient {
     pub async fn assert_silent_for(&mut self, duration: Duration) {
         let any = |packet: &Packet| !matches!(packet, Packet::Ack { .. });
         if let Ok(packet) = timeout(duration, self.find(any)).await {
-            panic!("nothing was due for {duration:?}, came {packet:?}");
+            panic!("expected silence for {duration:?}, got {packet:?}");
         }
     }
 
@@ -222,7 +225,7 @@ impl SioClient {
             .await
         {
             Packet::End(end) => end,
-            _ => unreachable!("only an end was asked for"),
+            _ => unreachable!("the predicate matches only `Packet::End`"),
         }
     }
 
@@ -284,7 +287,7 @@ impl SioClient {
         };
         match self.find_with_timeout(is_match).await {
             Packet::Ack { args, .. } => args,
-            other => panic!("the acknowledgement of {name} was due, came {other:?}"),
+            other => panic!("expected the ack of {name}, got {other:?}"),
         }
     }
 
@@ -292,7 +295,7 @@ impl SioClient {
         match timeout(DEFAULT_TIMEOUT, self.find(predicate)).await {
             Ok(packet) => packet,
             Err(_) => panic!(
-                "not within {DEFAULT_TIMEOUT:?}; waiting: {:?}",
+                "no matching packet within {DEFAULT_TIMEOUT:?}; buffered: {:?}",
                 self.buffered
             ),
         }
@@ -304,7 +307,7 @@ impl SioClient {
         let found = self.find_or_end(&predicate).await;
         assert!(
             predicate(&found),
-            "it ended first; seen: {:?}",
+            "socket ended before a matching packet; buffered: {:?}",
             self.buffered
         );
         found
@@ -312,7 +315,7 @@ impl SioClient {
 
     async fn find_or_end(&mut self, predicate: impl Fn(&Packet) -> bool) -> Packet {
         if let Some(at) = self.buffered.iter().position(&predicate) {
-            return self.buffered.remove(at).expect("it was just found");
+            return self.buffered.remove(at).expect("index was just found");
         }
         loop {
             let packet = self.read_packet().await;
@@ -338,7 +341,7 @@ impl SioClient {
     async fn next_incoming(&mut self) -> Incoming {
         match timeout(DEFAULT_TIMEOUT, self.incoming.recv()).await {
             Ok(incoming) => incoming.unwrap_or(Incoming::Closed(None)),
-            Err(_) => panic!("nothing came within {DEFAULT_TIMEOUT:?}"),
+            Err(_) => panic!("nothing received within {DEFAULT_TIMEOUT:?}"),
         }
     }
 
@@ -346,18 +349,18 @@ impl SioClient {
     async fn parse_packet(&mut self, text: &str) -> Packet {
         let kind = text
             .get(..2)
-            .unwrap_or_else(|| panic!("a short packet: {text:?}"));
+            .unwrap_or_else(|| panic!("packet is too short: {text:?}"));
         let mut body = &text[2..];
         let mut attachments = Vec::new();
         if matches!(kind, "45" | "46") {
             let (count, rest) = body
                 .split_once('-')
-                .expect("binary packets count attachments");
+                .expect("binary packet has no attachment count");
             body = rest;
-            for _ in 0..count.parse::<usize>().expect("a number of attachments") {
+            for _ in 0..count.parse::<usize>().expect("invalid attachment count") {
                 match self.next_incoming().await {
                     Incoming::Binary(bytes) => attachments.push(bytes),
-                    other => panic!("an attachment was due, came {other:?}"),
+                    other => panic!("expected an attachment, got {other:?}"),
                 }
             }
         }
@@ -376,7 +379,7 @@ impl SioClient {
                     args,
                 }
             }
-            _ => panic!("a packet that no client expects: {text:?}"),
+            _ => panic!("unexpected packet: {text:?}"),
         }
     }
 

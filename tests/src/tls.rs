@@ -52,22 +52,23 @@ impl Certificate {
     }
 
     fn with_params(change: impl FnOnce(&mut CertificateParams)) -> Certificate {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names to refuse");
+        let mut params = CertificateParams::new(Vec::new()).expect("an empty name list is valid");
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         // OpenSSL treats a certificate as self-signed if its issuer name equals its subject.
         params
             .distinguished_name
             .push(DnType::CommonName, "authority of a test");
-        let key = KeyPair::generate().expect("keys can be made");
-        let ca_pem = CertifiedIssuer::self_signed(params, key).expect("a sound certificate");
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let ca_pem =
+            CertifiedIssuer::self_signed(params, key).expect("failed to sign the CA certificate");
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-        let key = KeyPair::generate().expect("keys can be made");
-        let mut params = CertificateParams::new(names).expect("legal names");
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let mut params = CertificateParams::new(names).expect("invalid subject names");
         change(&mut params);
         let server = params
             .signed_by(&key, &ca_pem)
-            .expect("a sound certificate");
+            .expect("failed to sign the server certificate");
         Certificate {
             chain: server.pem(),
             key: key.serialize_pem(),
@@ -79,22 +80,25 @@ impl Certificate {
     /// Opens a TLS stream to `address`. Panics if the handshake fails.
     pub async fn connect(&self, address: &str) -> Box<dyn Stream> {
         let connected = self.trust.connect(address).await;
-        let (stream, _) = connected.unwrap_or_else(|e| panic!("no TLS with {address}: {e}"));
+        let (stream, _) =
+            connected.unwrap_or_else(|e| panic!("TLS connection to {address} failed: {e}"));
         stream
     }
 
     /// Returns a rustls server config that presents this certificate.
     pub fn server_config(&self) -> Arc<ServerConfig> {
         let chain = CertificateDer::pem_slice_iter(self.chain.as_bytes());
-        let chain = chain.collect::<Result<Vec<_>, _>>().expect("it is PEM");
-        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).expect("it is PEM");
+        let chain = chain
+            .collect::<Result<Vec<_>, _>>()
+            .expect("invalid certificate PEM");
+        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).expect("invalid key PEM");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("the provider knows TLS")
+            .expect("the provider supports the default TLS versions")
             .with_no_client_auth()
             .with_single_cert(chain, key);
-        Arc::new(server.expect("a sound certificate"))
+        Arc::new(server.expect("invalid server certificate"))
     }
 
     /// Returns a TLS client that trusts this certificate's CA.
@@ -116,13 +120,13 @@ pub struct TlsClient(Arc<ClientConfig>);
 impl TlsClient {
     /// Creates a client that trusts the given PEM certificate.
     pub fn new(ca: &str) -> TlsClient {
-        let ca = CertificateDer::from_pem_slice(ca.as_bytes()).expect("it is PEM");
+        let ca = CertificateDer::from_pem_slice(ca.as_bytes()).expect("invalid CA PEM");
         let mut roots = RootCertStore::empty();
-        roots.add(ca).expect("a sound certificate");
+        roots.add(ca).expect("invalid CA certificate");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("the provider knows TLS")
+            .expect("the provider supports the default TLS versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
         TlsClient(Arc::new(client))
@@ -139,11 +143,11 @@ impl TlsClient {
     /// leaf certificate.
     pub async fn connect(&self, address: &str) -> io::Result<(Box<dyn Stream>, Vec<u8>)> {
         let stream = TcpStream::connect(address).await?;
-        let name = ServerName::try_from("localhost").expect("a legal name");
+        let name = ServerName::try_from("localhost").expect("invalid server name");
         let connector = TlsConnector::from(self.0.clone());
         let stream = connector.connect(name, stream).await?;
         let chain = stream.get_ref().1.peer_certificates();
-        let leaf = chain.expect("a server shows one")[0].to_vec();
+        let leaf = chain.expect("server presented no certificate")[0].to_vec();
         Ok((Box::new(stream), leaf))
     }
 }

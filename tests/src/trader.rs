@@ -37,7 +37,7 @@ pub struct Exchange {
 impl Exchange {
     /// Starts `tidings-trader exchange` with extra arguments.
     pub async fn start(args: &[&str]) -> Exchange {
-        let dir = TempDir::new().expect("a folder can be made");
+        let dir = TempDir::new().expect("failed to create a temporary directory");
         let mut command = Command::new(binary());
         command
             .args(["exchange", "--listen", "127.0.0.1:0"])
@@ -99,7 +99,7 @@ impl Exchange {
 
     /// Waits until ann's account has no positions.
     pub async fn wait_until_flat(&self) {
-        eventually("nothing is held", async || {
+        eventually("the account has no positions", async || {
             self.get("/v2/positions").await == json!([])
         })
         .await;
@@ -166,7 +166,7 @@ impl Trader {
     }
 
     async fn with_tables(address: String, node: &RunningNode, extra: &str, tables: &str) -> Trader {
-        let dir = TempDir::new().expect("a folder can be made");
+        let dir = TempDir::new().expect("failed to create a temporary directory");
         let settings = format!(
             "listen = '{address}'
              data_dir = '{}'
@@ -179,7 +179,7 @@ impl Trader {
             dir.path().join("data").display(),
             node.private_url(),
         );
-        fs::write(dir.path().join("trader.toml"), settings).expect("a file can be written");
+        fs::write(dir.path().join("trader.toml"), settings).expect("failed to write the settings");
         let mut trader = Trader {
             process: launch(&dir, &[]),
             address,
@@ -205,29 +205,34 @@ impl Trader {
         let started = self
             .request("POST", "accounts/ann/login", &Value::Null)
             .await;
-        let started = started.expect("it answers").1;
-        let url = started["url"].as_str().expect("an address").to_owned();
-        let path = url.strip_prefix(&exchange.url()).expect("the exchange");
+        let started = started.expect("no response from the trader").1;
+        let url = started["url"]
+            .as_str()
+            .expect("response has no login URL")
+            .to_owned();
+        let path = url
+            .strip_prefix(&exchange.url())
+            .expect("login URL does not point at the exchange");
         let form = format!("user=ann&password=secret&answer={consent}");
         let page = RawHttp::once(&exchange.address, "POST", path, &[], form.as_bytes()).await;
         let back = page
             .header("location")
-            .expect("it sends her back")
+            .expect("consent page did not redirect")
             .to_owned();
-        let (_, query) = back.split_once('?').expect("with a query");
+        let (_, query) = back.split_once('?').expect("redirect has no query");
         let parts = form_urlencoded::parse(query.as_bytes()).into_owned();
         let parts: std::collections::BTreeMap<String, String> = parts.collect();
         let back = json!({"state": parts.get("state"), "code": parts.get("code"), "error": parts.get("error")});
         let output = self
             .request("POST", "login", &back)
             .await
-            .expect("it answers");
+            .expect("no response from the trader");
         let Some(number) = number else {
             return output;
         };
         let choice = json!({"state": parts.get("state"), "number": number});
         let chosen = self.request("POST", "login", &choice).await;
-        chosen.expect("it answers")
+        chosen.expect("no response from the trader")
     }
 
     /// Appends to the settings file.
@@ -238,8 +243,8 @@ impl Trader {
     /// Rewrites the settings file.
     pub fn edit_settings(&self, edit: impl FnOnce(&str) -> String) {
         let path = self.dir.path().join("trader.toml");
-        let text = fs::read_to_string(&path).expect("there are settings");
-        fs::write(&path, edit(&text)).expect("a file can be written");
+        let text = fs::read_to_string(&path).expect("failed to read the settings");
+        fs::write(&path, edit(&text)).expect("failed to write the settings");
     }
 
     /// Returns the trader's data directory.
@@ -261,9 +266,11 @@ impl Trader {
     /// reported.
     pub async fn wait_for_fill_baseline(&self) {
         let baseline = self.data_dir().join("elsewhere-ann");
-        eventually_within(4 * DEFAULT_TIMEOUT, "the account is read", async || {
-            baseline.exists()
-        })
+        eventually_within(
+            4 * DEFAULT_TIMEOUT,
+            "the fill baseline is written",
+            async || baseline.exists(),
+        )
         .await;
     }
 
@@ -319,7 +326,7 @@ impl Trader {
     /// Sends a GET to the trader's API, asserts a 200, and returns the JSON body.
     pub async fn get(&self, path: &str) -> Value {
         let response = self.request("GET", path, &Value::Null).await;
-        let (status, found) = response.expect("it answers");
+        let (status, found) = response.expect("no response from the trader");
         assert_eq!(status, 200, "{path}: {found}");
         found
     }
@@ -357,7 +364,7 @@ impl Trader {
 /// Runs a CLI command that needs no running trader. Returns whether it succeeded, and its output.
 pub fn run(args: &[&str]) -> (bool, String) {
     let output = Command::new(binary()).args(args).output();
-    let output = output.expect("it can be started");
+    let output = output.expect("failed to run tidings-trader");
     let printed = [output.stdout, output.stderr].concat();
     let printed = String::from_utf8_lossy(&printed).into_owned();
     (output.status.success(), printed)
@@ -365,11 +372,11 @@ pub fn run(args: &[&str]) -> (bool, String) {
 
 fn launch(dir: &TempDir, wrapper: &[&str]) -> Process {
     let mut words = wrapper.iter().map(PathBuf::from).chain([binary()]);
-    let mut command = Command::new(words.next().expect("there is a program"));
+    let mut command = Command::new(words.next().expect("command is not empty"));
     command
         .args(words)
         .arg("serve")
         .arg("--config")
         .arg(dir.path().join("trader.toml"));
-    Process::spawn("the executor", command, &dir.path().join("log"))
+    Process::spawn("the trader", command, &dir.path().join("log"))
 }

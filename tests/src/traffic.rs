@@ -106,7 +106,7 @@ impl Traffic {
         let _ = self.stop.send(true);
         let mut sent = Vec::new();
         for emitter in self.emitters {
-            sent.push(emitter.await.expect("an emitter is not refused"));
+            sent.push(emitter.await.expect("an emitter failed"));
         }
         let started_at = Instant::now();
         let mut stats = TrafficStats {

@@ -79,7 +79,7 @@ impl AccountStore {
 
     pub(crate) fn save(&self, name: &str, account: &StoredAccount) -> io::Result<()> {
         let cipher = self.cipher.as_ref();
-        let cipher = cipher.ok_or_else(|| io::Error::other("there is no token_key"))?;
+        let cipher = cipher.ok_or_else(|| io::Error::other("token_key is not set"))?;
         if !self.dir.exists() {
             fs::DirBuilder::new().mode(0o700).create(&self.dir)?;
             files::sync_dir(&self.dir.join(".."))?;

@@ -64,7 +64,7 @@ pub(crate) enum OrderError {
     WrongAccount(String),
     #[error("{0}")]
     NotModifiable(String),
-    #[error("the account is disconnected: give it a new key, or log in again")]
+    #[error("the account is disconnected: set a new key, or log in again")]
     Disconnected,
     #[error(transparent)]
     Journal(#[from] JournalWriteError),
@@ -197,7 +197,9 @@ impl AccountWorker {
     pub(crate) fn last_error(&self) -> Option<String> {
         let notify_error = || {
             let reason = lock(&self.notify_error).clone()?;
-            Some(format!("its user is not told, as the node says: {reason}"))
+            Some(format!(
+                "failed to notify the user through the gateway: {reason}"
+            ))
         };
         let last_error = lock(&self.last_error)
             .clone()
@@ -212,7 +214,7 @@ impl AccountWorker {
         match self.status() {
             _ if self.is_halted() => Some("halted".into()),
             AccountStatus::Confirmed if self.book().is_reconciling() => {
-                Some("the broker is asked about the open orders first".into())
+                Some("reconciling open orders with the broker".into())
             }
             AccountStatus::Confirmed => self.broker_error_message(),
             AccountStatus::Mismatch(reason) => Some(reason),
@@ -220,7 +222,7 @@ impl AccountWorker {
             AccountStatus::Unconfirmed => {
                 let reason = self
                     .broker_error_message()
-                    .unwrap_or_else(|| "no answer yet".into());
+                    .unwrap_or_else(|| "no response yet".into());
                 Some(format!(
                     "the broker has not confirmed the account: {reason}"
                 ))
@@ -233,8 +235,8 @@ impl AccountWorker {
     pub(crate) fn set_notify_error(&self, error: Option<String>) {
         let had_error = std::mem::replace(&mut *lock(&self.notify_error), error.clone()).is_some();
         match error {
-            Some(reason) if !had_error => self.log(&format!("its user is not told: {reason}")),
-            None if had_error => self.log("its user is told again"),
+            Some(reason) if !had_error => self.log(&format!("failed to notify the user: {reason}")),
+            None if had_error => self.log("notifications to the user have recovered"),
             _ => {}
         }
     }
@@ -314,14 +316,16 @@ impl AccountWorker {
             };
             if !matches!(order.state, OrderState::Unknown | OrderState::NeedsReview) {
                 return Err(OrderError::NotModifiable(
-                    "it is known what became of it".into(),
+                    "the order's state is already known".into(),
                 ));
             }
             if broker_id
                 .as_ref()
                 .is_some_and(|id| book.claimed_broker_ids().contains(id))
             {
-                return Err(OrderError::NotModifiable("that is another order's".into()));
+                return Err(OrderError::NotModifiable(
+                    "that broker id belongs to another order".into(),
+                ));
             }
             self.record(&mut book, id, OrderEvent::ManuallyResolved(broker_id))
         };
@@ -540,7 +544,7 @@ impl AccountWorker {
     fn record_success(&self) {
         self.metrics.record_response();
         if lock(&self.last_error).take().is_some() {
-            self.log("the broker answers again");
+            self.log("requests to the broker have recovered");
         }
     }
 

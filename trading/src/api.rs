@@ -119,7 +119,8 @@ fn write_error(worker: &AccountWorker) -> ApiError {
     if !worker.is_closed() {
         return storage_error(());
     }
-    let message = "the account was changed or removed during the request, and nothing was done";
+    let message =
+        "the account was changed or removed during the request; the request had no effect";
     (
         StatusCode::SERVICE_UNAVAILABLE,
         "account_changed",
@@ -264,7 +265,7 @@ impl Api {
                 let is_open = match state.as_deref() {
                     None | Some("all") => false,
                     Some("open") => true,
-                    Some(_) => return Err(bad_request("state is open or all".into())),
+                    Some(_) => return Err(bad_request("state must be open or all".into())),
                 };
                 Ok((
                     StatusCode::OK,
@@ -315,12 +316,12 @@ impl Api {
         {
             Authorization::Granted => return Ok(()),
             Authorization::UnknownKey => {
-                let message = "the key is missing, or is none of this program";
+                let message = "missing or invalid API key";
                 return Err((StatusCode::UNAUTHORIZED, "unauthorized", message.into()));
             }
             Authorization::MissingScope => match needed {
                 Some(scope) => format!("this key lacks the scope {:?}", scope.name()),
-                None => "only the api_key of this program may do that".into(),
+                None => "this route requires the trader's main api_key".into(),
             },
         };
         Err((StatusCode::FORBIDDEN, "forbidden", message))
@@ -331,19 +332,19 @@ impl Api {
     pub(crate) async fn place(&self, worker: &AccountWorker, new_order: NewOrderBody) -> ApiResult {
         let request = new_order.to_order_request().map_err(bad_request)?;
         let Some(id) = new_order.id.as_ref().map(|id| &*id.0) else {
-            let message = "give the order an id, and say it again if you repeat it";
+            let message = "an order id is required; reuse it when you retry the request";
             return Err(bad_request(message.into()));
         };
         let is_valid =
             (1..=80).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
         if id.ends_with(".profit") || id.ends_with(".loss") {
             return Err(bad_request(
-                "ids that end in .profit and .loss are those of exits".into(),
+                "ids that end in .profit or .loss are reserved for exits".into(),
             ));
         }
         if !is_valid || id.contains('/') {
             return Err(bad_request(
-                "an id has 1 to 80 visible ASCII characters, and no /".into(),
+                "an id must have 1 to 80 visible ASCII characters and no /".into(),
             ));
         }
         let is_in_other_account = |other: &&Arc<AccountWorker>| {
@@ -413,7 +414,7 @@ impl Api {
     pub(crate) fn worker(&self, name: &str) -> Result<&Arc<AccountWorker>, ApiError> {
         let worker = self.workers.iter().find(|worker| worker.name == name);
         worker.ok_or_else(|| {
-            let new = "if it is new in the settings, `tidings-trader reload` takes it over";
+            let new = "if it was just added to the settings, run `tidings-trader reload`";
             not_found(&format!("account {name:?}; {new}"))
         })
     }

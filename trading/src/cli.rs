@@ -155,12 +155,13 @@ enum Command {
         config: ConfigArg,
     },
     /// Run a simulated exchange that serves all three brokers' APIs, moves prices and fills orders
-    #[command(after_long_help = "\
-Any key and secret open an account of their own, with play money. Point a program there:
+    #[command(
+        after_long_help = "Any key and secret open a separate account with simulated money. To connect a client:
   APCA_API_BASE_URL=http://127.0.0.1:8090            the Go, Node and Python clients
   TradingClient(key, secret, url_override=\"http://127.0.0.1:8090\")      alpaca-py
 
-docs/exchange.md has the other brokers, and how to set prices and to make things fail.")]
+See docs/exchange.md for the other brokers, setting prices and injecting faults."
+    )]
     Exchange {
         /// Address to listen on
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8090")]
@@ -255,7 +256,7 @@ pub async fn run() -> ExitCode {
 
 #[expect(
     clippy::print_stdout,
-    reason = "whoever started it on port 0 reads it here"
+    reason = "a parent process that passed port 0 reads the address from stdout"
 )]
 fn print_listen_address(what: &str, address: SocketAddr) {
     println!("{what} at http://{address}");

@@ -159,7 +159,9 @@ impl DiscordWebhook {
                 drop(state);
                 log::write(response::deleted_message());
                 if let Err(error) = fs::write(&self.deleted_marker_path, url_fingerprint(url)) {
-                    log::write(format_args!("that cannot be kept: {error}"));
+                    log::write(format_args!(
+                        "failed to record that the webhook was deleted: {error}"
+                    ));
                 }
                 SEND_INTERVAL
             }
@@ -184,11 +186,11 @@ impl DiscordWebhook {
             .body(Full::new(Bytes::from(body.to_string())));
         // Discard the error, which may quote the secret URL.
         let Ok(request) = request else {
-            return PostOutcome::RetryAfter("discord_url is no address".into(), RETRY_DELAY);
+            return PostOutcome::RetryAfter("discord_url is not a valid URL".into(), RETRY_DELAY);
         };
         match self.client.execute(request).await {
             Ok(response) => response::classify_response(&response),
-            Err(_) => PostOutcome::RetryAfter("Discord does not answer".into(), RETRY_DELAY),
+            Err(_) => PostOutcome::RetryAfter("no response from Discord".into(), RETRY_DELAY),
         }
     }
 

@@ -246,7 +246,7 @@ mod tests {
     fn fees_match_orders_by_broker_id_or_client_id() {
         let mut named = part(1, "99", 2, Some(7));
         let ChargeKind::Execution { client_id, .. } = &mut named.reason else {
-            unreachable!("it is a part");
+            unreachable!("expected an execution fee");
         };
         *client_id = Some("two/3".into());
         // External orders are matched by broker id. Order 99 had filled one share before it was

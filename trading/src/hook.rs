@@ -50,7 +50,7 @@ impl Api {
             .ok_or_else(|| not_found("hook_secret"))?;
         let signature = request.header("tidings-signature").unwrap_or_default();
         if !verify_signature(secret.expose(), signature, request.body(), now_ms() / 1_000) {
-            let message = "the signature is none of this hook_secret, or old".to_owned();
+            let message = "the signature does not match hook_secret, or has expired".to_owned();
             return Err((StatusCode::UNAUTHORIZED, "unauthorized", message));
         }
         let payload: HookPayload = request.json().map_err(bad_request)?;
@@ -178,7 +178,8 @@ fn verify_signature(secret: &str, signature: &str, body: &[u8], now: u64) -> boo
     let Some(bytes) = bytes.collect::<Option<Vec<u8>>>() else {
         return false;
     };
-    let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("keys have any length");
+    let mut mac =
+        Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC accepts keys of any length");
     mac.update(format!("{at}.").as_bytes());
     mac.update(body);
     is_recent && mac.verify_slice(&bytes).is_ok()

@@ -37,7 +37,7 @@ pub(crate) type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// Error that closes the connection without a response.
 #[derive(Debug, thiserror::Error)]
-#[error("there is no answer")]
+#[error("connection closed without a response")]
 pub(crate) struct ConnectionAborted;
 
 impl HttpRequest {

@@ -46,11 +46,11 @@ pub(crate) enum JournalError {
     Io { path: PathBuf, error: io::Error },
     #[error("{0} is in use by another process")]
     InUse(PathBuf),
-    #[error("{0} is of another format: a newer version wrote it")]
+    #[error("{0} has an unknown format: a newer version may have written it")]
     UnknownFormat(PathBuf),
     #[error(
-        "line {line} of {path} is damaged. Orders may be missing: compare it with a copy, or move it away \
-         and look through your orders at the broker"
+        "line {line} of {path} is damaged. Orders may be missing: compare the file with a backup, \
+         or move it away and review your orders at the broker"
     )]
     Corrupt { path: PathBuf, line: usize },
 }
@@ -121,7 +121,7 @@ impl Journal {
         let dir = dir.to_owned();
         let write = move || {
             if let Err(error) = run_writer(file, &dir, &queue) {
-                log::write(format_args!("orders cannot be written: {error}"));
+                log::write(format_args!("failed to write the order journal: {error}"));
             }
             drop(alive_tx);
         };
@@ -199,7 +199,7 @@ fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), J
         match line.strip_suffix(b"\n") {
             None if number > 1 || HEADER.as_bytes().starts_with(&line) => {
                 log::write(format_args!(
-                    "{} was cut short in line {number}; its last write is dropped",
+                    "{} is truncated in line {number}; dropping its last write",
                     path.display()
                 ));
                 break;
@@ -210,7 +210,7 @@ fn read_records(path: &Path, file: &File) -> Result<(Vec<JournalRecord>, u64), J
                 Some(found) => records.extend(found),
                 None if has_unwritten_sectors(&line, valid_len) && is_at_eof(&mut lines) => {
                     log::write(format_args!(
-                        "{} lacks a part of line {number}, its last one; that write is dropped",
+                        "{} has a torn write in line {number}, its last; dropping that write",
                         path.display()
                     ));
                     break;
@@ -276,7 +276,9 @@ fn run_writer(mut file: File, dir: &Path, queue: &Receiver<QueuedCommand>) -> io
                 }
                 // Not fatal: the journal just keeps growing.
                 Err(error) => {
-                    log::write(format_args!("old orders stay in the journal: {error}"));
+                    log::write(format_args!(
+                        "journal compaction failed, so old orders stay in the journal: {error}"
+                    ));
                     is_done = false;
                 }
             }

@@ -146,7 +146,7 @@ impl RiskLimits {
         if let Some(JsonDecimal(max)) = self.order_value {
             let value = notional_value(request, price);
             let value = value.ok_or_else(|| {
-                missing_data_error("order_value", max, &format!("what {symbol} costs"))
+                missing_data_error("order_value", max, &format!("the price of {symbol}"))
             })?;
             if value > max {
                 let value = value.round_dp(2).normalize();
@@ -174,8 +174,7 @@ impl RiskLimits {
         }
         if let Some(JsonDecimal(max)) = self.day_loss {
             let lost = inputs.day_change.map(|change| -change);
-            let lost =
-                lost.ok_or_else(|| missing_data_error("day_loss", max, "what was lost today"))?;
+            let lost = lost.ok_or_else(|| missing_data_error("day_loss", max, "today's loss"))?;
             if lost >= max {
                 let lost = lost.round_dp(2).normalize();
                 return Err(format!(
@@ -202,7 +201,7 @@ impl RiskLimits {
         };
         let symbol = &request.symbol;
         let price = price.ok_or_else(|| {
-            missing_data_error("price_percent", max, &format!("what {symbol} costs"))
+            missing_data_error("price_percent", max, &format!("the price of {symbol}"))
         })?;
         let is_waiting = (limit - price) * side.closed_position_sign() >= Decimal::ZERO;
         let ratio = (limit - price)
@@ -276,7 +275,7 @@ impl RiskLimits {
 }
 
 fn missing_data_error(name: &str, limit: Decimal, what: &str) -> String {
-    format!("limits.{name} is {limit}, and the broker does not say {what}")
+    format!("limits.{name} is {limit}, and the broker did not report {what}")
 }
 
 /// Returns an order's value at the highest price at which it can plausibly fill. Only a buy limit

@@ -19,20 +19,20 @@ fn reminder_text(name: &str, expires_at: u64, open: usize, now: u64) -> Option<S
         return None;
     }
     let when = match (expires_at <= now, days) {
-        (true, _) => "has ended".to_owned(),
-        (false, 0) => "ends within a day".to_owned(),
-        (false, 1) => "ends in a day".to_owned(),
-        (false, days) => format!("ends in {days} days"),
+        (true, _) => "has expired".to_owned(),
+        (false, 0) => "expires within a day".to_owned(),
+        (false, 1) => "expires in a day".to_owned(),
+        (false, days) => format!("expires in {days} days"),
     };
     let orders = match open {
         0 => String::new(),
-        1 => " ⚠ An open order outlives it, and nobody will see what becomes of it.".to_owned(),
+        1 => " ⚠ An open order will stay at the broker unmonitored.".to_owned(),
         open => {
-            format!(" ⚠ {open} open orders outlive it, and nobody will see what becomes of them.")
+            format!(" ⚠ {open} open orders will stay at the broker unmonitored.")
         }
     };
     Some(format!(
-        "{name}: the login at the broker {when}. Log in again: \"tidings-trader login {name}\".{orders}"
+        "{name}: the broker login {when}. Log in again: \"tidings-trader login {name}\".{orders}"
     ))
 }
 
@@ -67,11 +67,15 @@ mod tests {
     fn reminder_precedes_expiry_and_mentions_open_orders() {
         let text = |expires_at, open| reminder_text("ann", expires_at, open, 10 * DAY_MS);
         assert_eq!(text(13 * DAY_MS, 1), None);
-        assert!(text(13 * DAY_MS - 1, 0).unwrap().contains("ends in 2 days"));
+        assert!(
+            text(13 * DAY_MS - 1, 0)
+                .unwrap()
+                .contains("expires in 2 days")
+        );
         assert!(text(10 * DAY_MS + 1, 0).unwrap().contains("within a day"));
         let over = text(9 * DAY_MS, 2).unwrap();
         assert!(
-            over.contains("has ended") && over.contains("2 open orders"),
+            over.contains("has expired") && over.contains("2 open orders"),
             "{over}"
         );
     }

@@ -157,7 +157,7 @@ impl BrokerLogin {
     /// Stores the selected broker account number.
     pub(crate) fn select_account(&self, number: &str) -> io::Result<()> {
         let stored = self.stored().clone();
-        let stored = stored.ok_or_else(|| io::Error::other("nobody has logged in"))?;
+        let stored = stored.ok_or_else(|| io::Error::other("not logged in"))?;
         let account = Some(number.to_owned());
         self.persist(StoredLogin { account, ..stored })
     }
@@ -168,7 +168,9 @@ impl BrokerLogin {
         if let Some(stored) = stored.filter(|stored| stored.token == old) {
             let token = new.to_owned();
             if let Err(error) = self.persist(StoredLogin { token, ..stored }) {
-                log::write(format_args!("a login cannot be kept: {error}"));
+                log::write(format_args!(
+                    "failed to store the refreshed broker login: {error}"
+                ));
             }
         }
     }
@@ -194,13 +196,13 @@ impl BrokerLogin {
         let is_closed = lock(&self.is_closed);
         if *is_closed {
             return Err(io::Error::other(
-                "the account was changed or removed meanwhile",
+                "the account was changed or removed during the login",
             ));
         }
         // Update memory even if the write fails, since the old token may already be invalid.
         *self.stored() = Some(stored.clone());
         let cipher = self.cipher.as_ref();
-        let cipher = cipher.ok_or_else(|| io::Error::other("there is no token_key"))?;
+        let cipher = cipher.ok_or_else(|| io::Error::other("token_key is not set"))?;
         files::write_atomic(&self.path, &cipher.encrypt(&self.name, &stored)?)
     }
 

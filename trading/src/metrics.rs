@@ -108,10 +108,10 @@ impl Metrics {
             ("failed", &self.broker_failures),
         ];
         let requests = requests.map(|(outcome, count)| ([outcome], count.load(Relaxed) as f64));
-        let help = "What was asked of brokers, by whether it was answered.";
+        let help = "Requests to brokers, by outcome.";
         page.family("broker_requests_total", help, ["outcome"], requests);
         let orders_refused = self.orders_refused.load(Relaxed);
-        let help = "Orders that a broker did not take, or that could not be sent in time.";
+        let help = "Orders rejected by a broker or refused before being sent.";
         page.metric("orders_refused_total", help, orders_refused as f64);
         let mut sent = HistogramSnapshot {
             sum_seconds: self.send_latency_sum_ms.load(Relaxed) as f64 / 1_000.0,
@@ -124,7 +124,7 @@ impl Metrics {
         }
         // The last bucket is `+Inf`, which the total count represents.
         sent.cumulative.pop();
-        let help = "From the request for an order until it is sent.";
+        let help = "Time from an order's submission until it is first sent.";
         page.histogram("order_seconds", help, &sent);
     }
 }

@@ -111,7 +111,7 @@ impl Notifier {
             let (side, quantity, symbol) = (trade.side.name(), trade.quantity, &trade.symbol);
             let name = &worker.name;
             self.discord.enqueue(&format!(
-                "{name}: {side} {quantity} {symbol}, made elsewhere"
+                "{name}: {side} {quantity} {symbol}, placed externally"
             ));
             self.send_with_retry(worker, "trades/executed", &body["tradeId"], &body)
                 .await;
@@ -247,7 +247,7 @@ fn discord_message(
             format!("{side} {quantity} {symbol} at {price}")
         }
         NotificationKind::Corrected(Execution { filled, .. }) => {
-            format!("the broker has corrected {side} {symbol}: {filled} in all")
+            format!("the broker has corrected {side} {symbol}: {filled} filled in total")
         }
         NotificationKind::Failed(reason) => format!("{side} {symbol} failed: {reason}"),
         NotificationKind::Unprotected(quantity) => {

@@ -44,20 +44,21 @@ pub(crate) struct OAuthAccount {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoginError {
     #[error(
-        "{0}: nothing to log in to here: at Alpaca that needs `oauth = true`, and for Interactive Brokers a person logs in at its gateway"
+        "{0} does not use OAuth: at Alpaca, set `oauth = true`; at Interactive Brokers, log in at \
+         its gateway"
     )]
     NotSupported(String),
     #[error("this login was not begun here, or is over: begin anew")]
     UnknownState,
-    #[error("{0} is another account at the broker")]
+    #[error("this login is for a different broker account than {0}")]
     AccountMismatch(String),
-    #[error("there is no token_key, with which logins are encrypted")]
+    #[error("token_key is not set; it is needed to encrypt logins")]
     NoTokenKey,
     #[error("the broker says: {0}")]
     Rejected(String),
     #[error(transparent)]
     Broker(#[from] BrokerError),
-    #[error("it cannot be kept: {0}")]
+    #[error("failed to store the login: {0}")]
     Disk(#[from] std::io::Error),
 }
 

@@ -235,17 +235,17 @@ impl Order {
         let is_closing = self.request.oco_stop.is_some()
             && (!self.filled.is_zero() || other.map(|leg| leg.filled).any(|it| !it.is_zero()));
         match () {
-            () if self.state.is_final() => Some("it has ended"),
-            () if self.cancel_requested => Some("it is to be canceled"),
+            () if self.state.is_final() => Some("the order has ended"),
+            () if self.cancel_requested => Some("the order is being canceled"),
             () if self.is_leg && changes_quantity => {
-                Some("exits are for what their entry has bought")
+                Some("an exit's quantity follows its entry order")
             }
-            () if self.is_leg && !self.filled.is_zero() => Some("a part of it is filled"),
-            () if terms.quantity <= self.filled => Some("as much is filled already"),
+            () if self.is_leg && !self.filled.is_zero() => Some("the order is partly filled"),
+            () if terms.quantity <= self.filled => Some("the requested quantity is already filled"),
             () if self.request.exits.is_some() && !self.filled.is_zero() => {
-                Some("a part of it is filled, and its exits guard that part")
+                Some("the order is partly filled, and its exits protect those shares")
             }
-            () if is_closing => Some("a part of it is filled"),
+            () if is_closing => Some("the order is partly filled"),
             () => None,
         }
     }

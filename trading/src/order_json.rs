@@ -103,32 +103,33 @@ pub(crate) fn event(record: &JournalRecord) -> Value {
     let (name, proof) = match &record.event {
         OrderEvent::Submitted(request) => {
             let until = format_timestamp(request.valid_until);
-            ("wanted", format!("taken; it may be sent until {until}"))
+            ("wanted", format!("accepted; may be sent until {until}"))
         }
-        OrderEvent::Sending => entry("sending", "the request leaves; its answer may get lost"),
+        OrderEvent::Sending => entry("sending", "sending the request; its response may get lost"),
         OrderEvent::Reported(report) => {
             let (id, status, filled) = (&report.id, &report.raw_status, report.filled);
-            let proof = format!("the broker has it as {id}: {status}, {filled} filled");
+            let proof = format!("the broker reports it as {id}: {status}, {filled} filled");
             ("seen", proof)
         }
-        OrderEvent::Rejected(reason) => ("rejected", format!("the broker's answer: {reason}")),
+        OrderEvent::Rejected(reason) => ("rejected", format!("rejected by the broker: {reason}")),
         OrderEvent::Unanswered(reason) => {
-            let proof = format!("no clear answer, so the broker is asked what it has: {reason}");
+            let proof = format!("no conclusive response, so the order is polled: {reason}");
             ("unanswered", proof)
         }
-        OrderEvent::Unsent(reason) => ("unsent", format!("the request could not leave: {reason}")),
+        OrderEvent::Unsent(reason) => ("unsent", format!("the request was not sent: {reason}")),
         OrderEvent::Ambiguous(ids) => {
-            let proof = format!("each of these may be it: {}", ids.join(", "));
+            let proof = format!("several broker orders match: {}", ids.join(", "));
             ("several", proof)
         }
-        OrderEvent::ManuallyResolved(Some(id)) => {
-            ("settled", format!("a person says that it is {id}"))
-        }
+        OrderEvent::ManuallyResolved(Some(id)) => (
+            "settled",
+            format!("manually matched with broker order {id}"),
+        ),
         OrderEvent::ManuallyResolved(None) => {
-            entry("settled", "a person says that the broker does not have it")
+            entry("settled", "manually marked as not at the broker")
         }
-        OrderEvent::Refused(reason) => ("refused", format!("it was not done: {reason}")),
-        OrderEvent::CancelRequested => ("cancel", "its end is wanted".into()),
+        OrderEvent::Refused(reason) => ("refused", format!("refused: {reason}")),
+        OrderEvent::CancelRequested => ("cancel", "cancel requested".into()),
         OrderEvent::ReplaceRequested(terms) => {
             let (name, quantity) = (terms.kind.name(), terms.quantity);
             let price = |word, price: Option<Decimal>| {
@@ -136,33 +137,39 @@ pub(crate) fn event(record: &JournalRecord) -> Value {
             };
             let from = price("from", terms.kind.stop());
             let at = price("at", terms.kind.limit());
-            let proof = format!("{quantity} {name}{from}{at} are wanted instead");
+            let proof = format!("replacement requested: {quantity} {name}{from}{at}");
             ("replace", proof)
         }
         OrderEvent::CancelingForReplace => (
             "ending",
-            "the broker is asked to end it, so that another one can take its place".into(),
+            "canceling the order so that its replacement can be sent".into(),
         ),
         OrderEvent::Corrected(report) => {
             let proof = format!(
-                "the broker has said for more than a minute that {} are filled for {}, not what it said before",
+                "for over a minute the broker has reported {} filled for {}, which corrects its \
+                 earlier reports",
                 report.filled, report.cost
             );
             ("corrected", proof)
         }
         OrderEvent::Unprotected(quantity) if quantity.is_zero() => {
-            let proof = "it has ended, and what it guarded is not held any more";
+            let proof = "the stop has ended, and its position is no longer held";
             entry("unprotected", proof)
         }
         OrderEvent::Unprotected(quantity) => {
-            let proof = format!("it has ended, and {quantity} that it guarded are still held");
+            let proof = format!(
+                "the stop has ended, and {quantity} shares that it protected are still held"
+            );
             ("unprotected", proof)
         }
         OrderEvent::NotPlaced => {
-            let proof = "the broker does not have it, and no request is under way any more";
+            let proof = "the broker does not have it, and no request is in flight";
             entry("not_placed", proof)
         }
-        OrderEvent::Notified(id) => ("told", format!("the gateway has {id}")),
+        OrderEvent::Notified(id) => (
+            "told",
+            format!("notification {id} was delivered to the gateway"),
+        ),
     };
     json!({"time": format_timestamp(record.at), "event": name, "proof": proof})
 }

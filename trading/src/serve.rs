@@ -55,11 +55,11 @@ pub(crate) enum ServeError {
     #[error("cannot listen on {0}: {1}")]
     Listen(SocketAddr, io::Error),
     /// The SIGHUP handler cannot be installed, so a reload would kill the process.
-    #[error("signals cannot be received: {0}")]
+    #[error("failed to install the SIGHUP handler: {0}")]
     Signal(io::Error),
     /// A journal write failed.
     #[error(
-        "orders cannot be written to the disk; what was not sent will be looked at after the next start"
+        "orders cannot be written to the disk; unsent orders will be handled after the next start"
     )]
     Disk,
 }
@@ -126,7 +126,7 @@ fn raise_file_limit() {
     let current = maximum;
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, maximum }) {
         log::write(format_args!(
-            "the limit of open files cannot be raised: {error}"
+            "failed to raise the limit on open files: {error}"
         ));
     }
 }

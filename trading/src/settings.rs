@@ -40,7 +40,7 @@ pub(crate) enum SettingsError {
         line: usize,
         message: String,
     },
-    #[error("{name}: the environment has no {variable}")]
+    #[error("{name}: environment variable {variable} is not set")]
     UnsetVariable { name: String, variable: String },
     #[error("{name} is missing: set it, or {name}_file")]
     Missing { name: String },
@@ -49,7 +49,7 @@ pub(crate) enum SettingsError {
     #[error("both {name} and {name}_file are set")]
     ConflictingSources { name: String },
     #[error(
-        "listen = {0}: programs on this machine alone may place orders, so it must be a loopback address"
+        "listen = {0}: must be a loopback address, because only local programs may place orders"
     )]
     NotLoopback(SocketAddr),
     #[error("{0} has fewer than 32 characters")]
@@ -57,7 +57,8 @@ pub(crate) enum SettingsError {
     #[error("{0} is empty")]
     Empty(String),
     #[error(
-        "hook_secret has fewer than {MIN_HOOK_SECRET_LEN} characters, which the node refuses too"
+        "hook_secret has fewer than {MIN_HOOK_SECRET_LEN} characters, the minimum that the node \
+         accepts"
     )]
     ShortHookSecret,
     #[error("{0}")]
@@ -70,7 +71,7 @@ pub(crate) enum SettingsError {
     Undecryptable(PathBuf),
     #[error("{0}.url must begin with http:// or https://")]
     InvalidUrl(String),
-    #[error("accounts.{0:?}: a name has letters, digits, - and _")]
+    #[error("accounts.{0:?}: a name may contain only letters, digits, - and _")]
     InvalidAccountName(String),
     #[error("accounts.{name}.limits.{why}")]
     InvalidLimit { name: String, why: String },
@@ -167,7 +168,7 @@ impl Settings {
         if !discord_url.as_ref().is_none_or(is_url) {
             let (name, reason) = (
                 "discord_url".into(),
-                "it is no URL that begins with https://".into(),
+                "must be a URL that begins with https://".into(),
             );
             return Err(SettingsError::Invalid { name, why: reason });
         }

@@ -195,7 +195,7 @@ fn rejected_client_fails_run_unless_retry_is_set() {
     );
     assert!(
         report["ready_us"]["max"].as_f64() >= Some(100_000.0),
-        "the waits are in it: {report}"
+        "time to ready must include retry delays: {report}"
     );
     let in_time = ["--retry", "--connect-timeout=1.5"];
     let (report, _) = connect(Fault::RejectConnects(u64::MAX), &in_time).unwrap_err();

@@ -28,7 +28,7 @@ pub type AppendReceiver = oneshot::Receiver<Result<AppendReceipt, HistoryError>>
 
 /// A subscription that was requested and is not confirmed yet.
 #[derive(Debug)]
-#[must_use = "dropped, the room is not listened to"]
+#[must_use = "dropping this cancels the subscription"]
 pub struct PendingSubscription(oneshot::Receiver<Result<RoomSubscription, HistoryError>>);
 
 impl PendingSubscription {

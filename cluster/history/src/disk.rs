@@ -242,14 +242,14 @@ async fn retry_with_backoff<'a>(
         match attempt().await {
             Ok(()) => {
                 if backoff > RETRY_BACKOFF_MIN {
-                    tracing::info!("the log of recoverable rooms is stored again");
+                    tracing::info!("writes to the history of recoverable rooms succeed again");
                     health.set(index, None);
                 }
                 return;
             }
             Err(error) => {
                 if backoff == RETRY_BACKOFF_MIN {
-                    tracing::error!(%error, "the log of recoverable rooms cannot be stored; trying on");
+                    tracing::error!(%error, "failed to store the history of recoverable rooms; retrying");
                 }
                 health.set(index, Some(&error));
                 tokio::time::sleep(backoff).await;

@@ -35,7 +35,7 @@ use crate::{
 const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(100);
 const _: () = assert!(
     ALIGNED_TICK.as_millis() <= IDLE_TICK_INTERVAL_MS as u128,
-    "the core is to be told sooner"
+    "the aligned timer must not be slower than the core's idle tick interval"
 );
 /// Maximum number of inputs per loop iteration, which bounds how long the first input of a batch
 /// waits for the last.

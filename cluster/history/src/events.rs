@@ -325,7 +325,7 @@ mod tests {
         assert!(!waiting.is_finished());
         assert!(
             notifier.deliver(0, vec![entry(1)]).is_ok(),
-            "it does not wait for this"
+            "a later batch is accepted while the first is awaited"
         );
         drop(rx.recv().await.unwrap());
         waiting.await.unwrap();

@@ -106,21 +106,21 @@ pub struct AppendReceipt {
 pub enum HistoryError {
     /// No slot owner responded in time, or this node's disk is failing. The outcome is unknown, so
     /// retry an emit with the same id.
-    #[error("no owner did it in time")]
+    #[error("no slot owner responded in time")]
     Unavailable,
     /// The record is unknown or belongs to another connection. Nothing was changed, unless two
     /// connections turned out to own the record, in which case it was deleted.
-    #[error("the record has another home, or is unknown")]
+    #[error("the recovery record is unknown or belongs to another connection")]
     RecordLost,
     /// The history after a position is unavailable, or a node was asked to forget itself. Nothing
     /// was changed.
-    #[error("what followed the position is not known")]
+    #[error("the history after this position is unavailable")]
     Invalid,
     /// The event or its room's name exceeds the size limit. Nothing was changed.
-    #[error("it is too long")]
+    #[error("the event or its room name is too large")]
     TooLarge,
     /// This node is shutting down. The outcome is unknown.
-    #[error("the node stops")]
+    #[error("the node is shutting down")]
     Closed,
 }
 

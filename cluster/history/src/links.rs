@@ -121,7 +121,9 @@ impl FrameListener for LinkListener {
             self.from = Some((id, boot));
             return Ok(true);
         }
-        let from = self.from.ok_or_else(|| invalid_data("nobody speaks"))?;
+        let from = self
+            .from
+            .ok_or_else(|| invalid_data("received a history frame before the sender's id"))?;
         let payload = match kind {
             FRAME_SLOT_MESSAGE => match SlotMessage::decode(frame).map_err(invalid_data)? {
                 Some((slot, message)) => PeerMessage::Slot(slot, Box::new(message)),
@@ -190,7 +192,7 @@ pub(crate) fn encode_sender_id(id: NodeId, boot: u64) -> Bytes {
 
 fn decode_claims(mut frame: Bytes) -> io::Result<ClaimUpdates> {
     if !frame.len().is_multiple_of(CLAIM_BYTES) {
-        return Err(invalid_data("claims are cut short"));
+        return Err(invalid_data("truncated claims frame"));
     }
     let mut claims = Vec::with_capacity(frame.len() / CLAIM_BYTES);
     while frame.has_remaining() {

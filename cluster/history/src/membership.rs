@@ -38,13 +38,13 @@ impl Driver {
         let reason = match cause {
             ResetCause::Forgotten => "an operator has removed it from the cluster",
             ResetCause::Cloned => "its data directory is a copy of another",
-            ResetCause::OtherCluster(_) => "it has met a cluster that was founded without it",
+            ResetCause::OtherCluster(_) => "it has joined a cluster that was founded without it",
         };
         tracing::warn!(
             old_id = format!("{:016x}", old.0),
             new_id = format!("{:016x}", new.0),
             reason,
-            "this node rejoins under a new identity"
+            "this node is rejoining the cluster under a new identity"
         );
         self.core.reset_identity(new, cause);
         self.run_actions();

@@ -38,7 +38,7 @@ pub(super) async fn run(core: Arc<Core>, address: SocketAddr) {
             let first = core.update(|node, now| node.on_dial_failed(address, now, random));
             let has_departed = core.departed().recent_addresses().any(|it| it == address);
             if first && !has_departed {
-                tracing::info!(%address, %error, "a node cannot be reached; trying on");
+                tracing::info!(%address, %error, "cannot reach a node; retrying");
             }
         }
     }

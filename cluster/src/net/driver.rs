@@ -81,10 +81,13 @@ fn execute(core: &Arc<Core>, action: Action) {
         Action::PeerState { slot, lifecycle } => {
             let names = core.peer_names(1 << slot);
             let peer = names.first().map(|name| &**name);
-            tracing::debug!(peer, state = lifecycle.name(), "a peer's state");
+            tracing::debug!(peer, state = lifecycle.name(), "peer state changed");
         }
         Action::Lifecycle(lifecycle) => {
-            tracing::info!(state = lifecycle.name(), "this node's state in the cluster");
+            tracing::info!(
+                state = lifecycle.name(),
+                "this node's cluster state changed"
+            );
             core.local_state
                 .send_modify(|own| own.lifecycle = lifecycle);
         }
@@ -99,7 +102,8 @@ fn execute(core: &Arc<Core>, action: Action) {
         }
         Action::Conflict { address, refused } => {
             tracing::error!(node = %core.config.node, by = %address, why = %refused,
-                "this node was turned away; if that lasts, a configuration must change");
+                "another node rejected this one; if this persists, check cluster.name, node.name \
+                 and the nodes' versions");
         }
     }
 }

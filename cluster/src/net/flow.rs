@@ -27,7 +27,7 @@ const HEADER_LEN: usize = size_of::<u32>();
 
 /// The other end violated the tunnel protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a carried stream is not as agreed")]
+#[error("the peer violated the client tunnel protocol")]
 pub(super) struct FlowError;
 
 /// Flow-control state of one end of a tunnel.
@@ -212,7 +212,10 @@ mod tests {
             (WINDOW_BYTES, WINDOW_BYTES)
         );
         remote.advance_client_output(MIN_GRANT_BYTES - 1);
-        assert!(remote.link_output().is_empty(), "not worth a frame");
+        assert!(
+            remote.link_output().is_empty(),
+            "grant is below the minimum"
+        );
         remote.advance_client_output(1);
         transfer(&mut remote, &mut local, usize::MAX);
         assert_eq!(local.read_capacity(), MIN_GRANT_BYTES.min(MAX_CHUNK_BYTES));
@@ -224,7 +227,7 @@ mod tests {
         local.on_client_data(b"last words");
         transfer(&mut local, &mut remote, usize::MAX);
         local.on_client_data(b"");
-        assert_eq!(local.read_capacity(), 0, "nothing is read after an end");
+        assert_eq!(local.read_capacity(), 0, "nothing is read after EOF");
         transfer(&mut local, &mut remote, usize::MAX);
         assert!(remote.is_half_closed() && !remote.is_client_output_done());
         remote.advance_client_output(10);

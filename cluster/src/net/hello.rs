@@ -22,9 +22,9 @@ pub(super) enum HelloError {
     Connection(#[from] quinn::ConnectionError),
     #[error("no answer within {} s", HELLO_TIMEOUT.as_secs())]
     Timeout,
-    #[error("its first words are not understood")]
+    #[error("the peer's hello is malformed")]
     Malformed,
-    #[error("its certificate is not for {0:?}, the name that it gives")]
+    #[error("the peer's certificate does not match its node name {0:?}")]
     NameMismatch(Arc<str>),
     #[error("{0}")]
     Refused(Rejection),

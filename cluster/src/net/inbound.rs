@@ -57,7 +57,7 @@ async fn handle_connection(core: Arc<Core>, incoming: Incoming) {
         Ok(Ok(connection)) => connection,
         // The dialer has another cluster's key, or none.
         Ok(Err(error)) => return reject(&error.to_string()),
-        Err(_) => return reject("no handshake in time"),
+        Err(_) => return reject("the handshake timed out"),
     };
     let (theirs, send) = match hello::accept(&connection).await {
         Ok(hello) => hello,
@@ -83,9 +83,9 @@ async fn handle_connection(core: Arc<Core>, incoming: Incoming) {
             Ok(()) => read_link(&core, id, &theirs, &connection).await.to_string(),
             Err(error) => error.to_string(),
         },
-        () = core.stop.cancelled() => "this node leaves".to_owned(),
+        () = core.stop.cancelled() => "this node is shutting down".to_owned(),
     };
-    tracing::debug!(peer = %theirs.name, why, "link from a peer ended");
+    tracing::debug!(peer = %theirs.name, why, "inbound link closed");
     core.remove_link(id);
     core.update(|node, now| node.on_inbound_down(id, now));
     connection.close(0_u32.into(), b"");
@@ -115,7 +115,7 @@ async fn read_link(
                         if let Err(error) = read_uni(&core, id, &theirs, peer, stream).await
                             && error.kind() == io::ErrorKind::InvalidData
                         {
-                            tracing::warn!(peer = %theirs.name, %error, "a peer broke the rules");
+                            tracing::warn!(peer = %theirs.name, %error, "a peer violated the link protocol; closing its link");
                             connection.close(PROTOCOL_ERROR_CODE.into(), b"broken");
                         }
                     });

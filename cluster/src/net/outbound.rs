@@ -74,7 +74,7 @@ pub enum RequestError {
     #[error("the peer did not answer in time")]
     Timeout,
     /// The link has reached its limit of proxied clients.
-    #[error("too many clients are carried to the peer")]
+    #[error("too many clients are proxied to the peer")]
     TooManyClients,
 }
 

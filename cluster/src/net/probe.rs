@@ -43,7 +43,7 @@ pub enum ProbeError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// The address is invalid.
-    #[error("it cannot be dialed: {0}")]
+    #[error("cannot dial the address: {0}")]
     Address(String),
     /// The node's socket cannot send to an address of that family.
     #[error("its address family (IPv4 or IPv6) is not that of cluster.listen")]
@@ -143,7 +143,7 @@ pub async fn probe(
         Err(HelloError::Refused(Rejection::WrongCluster)) => Err(ProbeError::OtherCluster),
         Err(error) => Err(ProbeError::Handshake(error.to_string())),
         Ok(_) => Err(ProbeError::Handshake(
-            "it does not mind a version that there is not".to_owned(),
+            "the node unexpectedly accepted the probe's protocol version".to_owned(),
         )),
     }
 }

@@ -246,7 +246,10 @@ mod tests {
             poll_fn(|cx| timer.as_mut().poll(cx)).await;
             timer
         });
-        timeout(ms(10_000), task).await.expect("it rings").unwrap()
+        timeout(ms(10_000), task)
+            .await
+            .expect("the timer fires")
+            .unwrap()
     }
 
     #[tokio::test]

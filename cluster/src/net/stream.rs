@@ -29,7 +29,7 @@ pub(super) const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
 /// A frame's length exceeds `MAX_FRAME_BYTES`.
 #[derive(Debug, thiserror::Error)]
-#[error("a frame of {0} bytes")]
+#[error("a frame of {0} bytes exceeds the size limit")]
 pub(super) struct FrameTooLong(usize);
 
 /// Splits a byte stream into frames with a 32-bit big-endian length prefix.

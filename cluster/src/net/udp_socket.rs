@@ -76,7 +76,8 @@ impl QuicSocket {
 /// Registers an owned file descriptor with the runtime.
 #[expect(
     deprecated,
-    reason = "what replaces it is unsafe, for types that may change their descriptor: an owned file may not"
+    reason = "its replacement is unsafe to support types whose descriptor can change, which an owned \
+         file's cannot"
 )]
 pub(super) fn register_fd<F>(file: F, interest: Interest) -> io::Result<AsyncFd<F>>
 where
@@ -135,7 +136,7 @@ impl AsyncUdpSocket for QuicSocket {
                     // Returning the error would close all connections, although the next read may
                     // succeed.
                     if error.kind() != io::ErrorKind::WouldBlock {
-                        tracing::warn!(%error, "cannot read from peers");
+                        tracing::warn!(%error, "failed to read from the cluster's UDP socket");
                     }
                     ready.clear_ready();
                 }
@@ -202,7 +203,7 @@ mod tests {
     use super::*;
 
     fn socket() -> UdpSocket {
-        UdpSocket::bind("127.0.0.1:0").expect("there is a port")
+        UdpSocket::bind("127.0.0.1:0").expect("a loopback port is free")
     }
 
     /// Returns whether any descriptor of `socket` is registered for `EPOLLOUT`. See `epoll_ctl(2)`
@@ -211,7 +212,7 @@ mod tests {
         const EPOLLOUT: u32 = 4;
         let inode = |fd: i32| std::fs::read_link(format!("/proc/self/fd/{fd}")).ok();
         let ours = inode(socket.as_raw_fd());
-        let files = std::fs::read_dir("/proc/self/fdinfo").expect("there is /proc");
+        let files = std::fs::read_dir("/proc/self/fdinfo").expect("/proc is mounted");
         let fdinfo = files.filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok());
         let fdinfo = fdinfo.collect::<String>();
         // tfd:  9 events: 80002019 data: …
@@ -222,14 +223,20 @@ mod tests {
             (inode(fd) == ours).then_some(events)
         });
         let registered: Vec<_> = registered.collect();
-        assert!(!registered.is_empty(), "it is not watched at all: {fdinfo}");
+        assert!(
+            !registered.is_empty(),
+            "the socket is not registered with epoll: {fdinfo}"
+        );
         registered.iter().any(|events| events & EPOLLOUT != 0)
     }
 
     #[tokio::test]
     async fn every_datagram_wakes_reader() {
-        let (ours, peer) = (QuicSocket::new(socket()).expect("it is a socket"), socket());
-        let address = ours.local_addr().expect("it is bound");
+        let (ours, peer) = (
+            QuicSocket::new(socket()).expect("the socket can be wrapped"),
+            socket(),
+        );
+        let address = ours.local_addr().expect("the socket is bound");
         for round in [1_usize, 3, 1] {
             let read = async {
                 let mut count = 0;
@@ -238,26 +245,26 @@ mod tests {
                     let mut buffers = bytes.each_mut().map(|bytes| IoSliceMut::new(bytes));
                     let mut meta = [RecvMeta::default(); 2];
                     let read = poll_fn(|cx| ours.poll_recv(cx, &mut buffers, &mut meta));
-                    count += read.await.expect("it can be read");
+                    count += read.await.expect("the read succeeds");
                 }
                 count
             };
             let send = async {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 for _ in 0..round {
-                    peer.send_to(b"one", address).expect("it is sent");
+                    peer.send_to(b"one", address).expect("the send succeeds");
                 }
             };
             let both = async { tokio::join!(read, send).0 };
             let read = timeout(Duration::from_secs(5), both).await;
-            assert_eq!(read.expect("it is woken"), round);
+            assert_eq!(read.expect("the reader is woken"), round);
         }
     }
 
     /// Loopback never fills the send buffer, so the test only sets the flag.
     #[tokio::test]
     async fn registers_for_writable_only_while_buffer_is_full() {
-        let ours = QuicSocket::new(socket()).expect("it is a socket");
+        let ours = QuicSocket::new(socket()).expect("the socket can be wrapped");
         let mut poller = ours.clone().create_io_poller();
         assert!(!is_registered_for_writable(ours.socket.get_ref()));
         ours.is_full.store(true, Relaxed);
@@ -266,7 +273,9 @@ mod tests {
         assert!(is_registered_for_writable(ours.socket.get_ref()));
         let wait = poll_fn(|cx| poller.as_mut().poll_writable(cx));
         let woken = timeout(Duration::from_secs(5), wait).await;
-        woken.expect("there is room").expect("it can be asked");
+        woken
+            .expect("the poller is woken")
+            .expect("polling succeeds");
         assert!(!is_registered_for_writable(ours.socket.get_ref()));
         assert!(!ours.is_full.load(Relaxed));
     }

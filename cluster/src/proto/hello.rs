@@ -29,10 +29,10 @@ pub(crate) struct Hello {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     /// The dialer belongs to another cluster.
-    #[error("it belongs to another cluster")]
+    #[error("the dialing node belongs to another cluster")]
     WrongCluster,
     /// The dialer uses another protocol version.
-    #[error("it speaks version {theirs} of the cluster's protocol, not {ours}")]
+    #[error("the dialing node uses cluster protocol version {theirs}, not {ours}")]
     VersionMismatch {
         /// Version of the rejecting node.
         ours: u32,
@@ -40,13 +40,13 @@ pub(crate) enum Rejection {
         theirs: u32,
     },
     /// The node dialed itself, as happens when its own address is among the seeds.
-    #[error("it is this node itself")]
+    #[error("the node dialed itself")]
     SelfDial,
     /// Another node already uses the name.
-    #[error("its name is taken by the node at {address}")]
+    #[error("the node name is already used by the node at {address}")]
     NameTaken { address: SocketAddr },
     /// A later generation of the same node is known at the same address.
-    #[error("generation {known} of it is known, which is later")]
+    #[error("a later generation ({known}) of the dialing node is known")]
     StaleGeneration { known: u64 },
 }
 

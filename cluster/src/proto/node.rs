@@ -52,10 +52,10 @@ pub(crate) struct NodeSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolError {
     /// The link was never accepted by [`Node::on_inbound_hello`], or has been replaced.
-    #[error("the link is not known, or replaced by another")]
+    #[error("the link is unknown or has been replaced")]
     UnknownLink,
     /// The peer acknowledged a sequence number that this node has not reached.
-    #[error("the peer acknowledged change {seq}, the last is {last}")]
+    #[error("the peer acknowledged change {seq}, but the latest is {last}")]
     InvalidAck { seq: u64, last: u64 },
 }
 

@@ -66,7 +66,7 @@ pub(crate) struct ReportEntry {
 
 /// A control frame that cannot be decoded. Its link must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a control frame of kind {kind} is damaged")]
+#[error("malformed control frame of kind {kind}")]
 pub(crate) struct MalformedFrame {
     /// The frame's kind byte, or 0 if the frame is empty.
     pub kind: u8,

@@ -60,7 +60,7 @@ fn print_time_per_call(label: &str, calls: u64, since: Instant) {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn bench_route() {
     for peers in [2, 9] {
         let node = linked_node(peers, 100_000);
@@ -87,7 +87,7 @@ fn bench_route() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn bench_join_and_leave() {
     for peers in [0, 2, 9] {
         let mut node = linked_node(peers, 100);
@@ -119,7 +119,7 @@ fn bench_join_and_leave() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn bench_snapshot_of_a_million_rooms() {
     let mut from = linked_node(1, 0);
     (0..1_000_000).for_each(|number| _ = from.join(room(0, number), 0));
@@ -154,7 +154,7 @@ fn bench_snapshot_of_a_million_rooms() {
         started.elapsed()
     );
     assert_eq!(to.peers()[0].rooms, 1_000_000);
-    println!("a tick then: {:?}", {
+    println!("next tick: {:?}", {
         let started = Instant::now();
         to.tick(1, 0);
         started.elapsed()
@@ -162,7 +162,7 @@ fn bench_snapshot_of_a_million_rooms() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn bench_ticks_and_frames() {
     let mut node = linked_node(9, 100_000);
     let started = Instant::now();

@@ -19,7 +19,7 @@ macro_rules! mutation_tests {
             fn $name() {
                 let missed = missed(Rule::$rule);
                 println!("{:?}: {missed:?}", Rule::$rule);
-                assert!(missed.is_some(), "{MAX_SEEDS} worlds are well without {:?}", Rule::$rule);
+                assert!(missed.is_some(), "all {MAX_SEEDS} seeds pass without {:?}", Rule::$rule);
             }
         )*
     };

@@ -132,7 +132,7 @@ impl World {
         let deadline_ms = self.now_ms + CONVERGENCE_TIMEOUT_MS;
         while let Err(why) = self.check_converged() {
             if self.now_ms >= deadline_ms {
-                return Err(format!("not well after quiet: {why}"));
+                return Err(format!("did not converge after the faults stopped: {why}"));
             }
             self.run_until(self.now_ms + 250)?;
         }
@@ -143,7 +143,7 @@ impl World {
         // The cluster must stay converged.
         self.run_until(self.now_ms + 1500)?;
         self.check_converged()
-            .map_err(|why| format!("well, and then not: {why}"))
+            .map_err(|why| format!("diverged after converging: {why}"))
     }
 
     fn run_until(&mut self, until_ms: u64) -> CheckResult {

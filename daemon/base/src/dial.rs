@@ -67,7 +67,12 @@ impl Service<Uri> for Dialer {
             };
             let port = uri.port_u16().unwrap_or(port);
             let connected = connect(uri.host().unwrap_or_default(), port);
-            let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "no address of it answers");
+            let timed_out = || {
+                io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "timed out connecting to all of the host's addresses",
+                )
+            };
             let connected = timeout(connect_timeout, connected).await;
             connected.map_err(|_| timed_out())?.map(TokioIo::new)
         })
@@ -115,7 +120,7 @@ async fn connect_first(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
             Some(Ok(Err(error))) => first_error = first_error.or(Some(error)),
             Some(Err(joined)) => first_error = first_error.or(Some(io::Error::other(joined))),
             None => {
-                let none = || io::Error::new(io::ErrorKind::NotFound, "it has no address");
+                let none = || io::Error::new(io::ErrorKind::NotFound, "the host has no addresses");
                 return Err(first_error.unwrap_or_else(none));
             }
         }
@@ -184,7 +189,7 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         assert!(error.to_string().starts_with(&one.to_string()), "{error}");
         let none = connect_first(Vec::new()).await.unwrap_err();
-        assert_eq!(none.to_string(), "it has no address");
+        assert_eq!(none.to_string(), "the host has no addresses");
     }
 
     #[tokio::test]

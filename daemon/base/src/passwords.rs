@@ -40,10 +40,10 @@ pub enum PasswordError {
     #[error("a password must have 1 to {MAX_PASSWORD_BYTES} bytes")]
     InvalidLength,
     /// The password is too short for a public endpoint, or too long.
-    #[error("a password for this must have {} to {MAX_PASSWORD_BYTES} bytes", STRONG_PASSWORD_BYTES.start())]
+    #[error("this password must have {} to {MAX_PASSWORD_BYTES} bytes", STRONG_PASSWORD_BYTES.start())]
     TooShort,
     /// The stored hash is malformed, or hashing failed.
-    #[error("cannot hash: {0}")]
+    #[error("password hashing failed: {0}")]
     Hash(HashError),
 }
 

@@ -14,25 +14,25 @@ use crate::text_file;
 #[derive(Debug, thiserror::Error)]
 pub enum PemError {
     /// The file cannot be read.
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the file: {0}")]
     Read(io::Error),
     /// The file has no certificate.
-    #[error("there is no certificate in it: {0}")]
+    #[error("no certificate found: {0}")]
     NoCertificate(&'static str),
     /// The file has no usable private key.
-    #[error("there is no usable private key in it: {0}")]
+    #[error("no usable private key found: {0}")]
     NoKey(&'static str),
     /// The file is binary, for example DER or PKCS #12.
     #[error(
-        "it is no PEM; convert DER with `openssl x509 -inform der -in FILE` or `openssl pkey -inform \
-         der -in FILE`, and PKCS #12 with `openssl pkcs12 -nodes -in FILE`"
+        "the file is not PEM; convert DER with `openssl x509 -inform der -in FILE` or `openssl \
+         pkey -inform der -in FILE`, and PKCS #12 with `openssl pkcs12 -nodes -in FILE`"
     )]
     Binary,
     /// A block has no END line, or is not valid base64.
-    #[error("block {0} is cut short or damaged; copy it again, with its BEGIN and END lines")]
+    #[error("block {0} is truncated or damaged; copy it again, including its BEGIN and END lines")]
     Damaged(usize),
     /// The lenient parser accepts the file, but a strict one would not.
-    #[error("save it in UTF-8 without a byte-order mark, and with its line breaks")]
+    #[error("save the file as UTF-8, without a byte-order mark and with its original line breaks")]
     NonStandard,
 }
 
@@ -44,24 +44,24 @@ const HINTS_BY_LABEL: [(&str, &str); 7] = [
     ("ENCRYPTED PRIVATE KEY", ENCRYPTED_KEY_HINT),
     (
         "OPENSSH PRIVATE KEY",
-        "it has a key of OpenSSH; convert a copy with `ssh-keygen -p -m PKCS8 -f FILE`",
+        "the file contains an OpenSSH key; convert a copy with `ssh-keygen -p -m PKCS8 -f FILE`",
     ),
     (
         "PRIVATE KEY",
-        "it has a private key; are the two files swapped?",
+        "the file contains a private key; are the two files swapped?",
     ),
-    ("PUBLIC KEY", "it has only a public key"),
+    ("PUBLIC KEY", "the file contains only a public key"),
     (
         "CERTIFICATE REQUEST",
-        "it has a signing request, which the authority answers with the certificate",
+        "the file contains a signing request; use the certificate that the CA issued for it",
     ),
     (
         "PKCS7",
-        "it has PKCS #7; convert it with `openssl pkcs7 -print_certs -in FILE`",
+        "the file contains PKCS #7; convert it with `openssl pkcs7 -print_certs -in FILE`",
     ),
     (
         "CERTIFICATE",
-        "it has a certificate; are the two files swapped?",
+        "the file contains a certificate; are the two files swapped?",
     ),
 ];
 
@@ -69,7 +69,9 @@ const HINTS_BY_LABEL: [(&str, &str); 7] = [
 pub fn read(path: &Path) -> Result<String, PemError> {
     // Reading a pipe or device might never finish.
     if path.exists() && !path.is_file() {
-        return Err(PemError::Read(io::Error::other("it must be a PEM file")));
+        return Err(PemError::Read(io::Error::other(
+            "the path is not a regular file",
+        )));
     }
     let bytes = std::fs::read(path).map_err(PemError::Read)?;
     // Text around the blocks may be in any encoding.
@@ -128,7 +130,7 @@ fn hint(text: &str) -> &'static str {
     let has = |label: &str| blocks(text).any(|block| block.label.ends_with(label));
     let known = HINTS_BY_LABEL.iter().find(|(label, _)| has(label));
     known.map_or(
-        "PEM is wanted, with lines that begin with five hyphens and BEGIN",
+        "expected PEM, with lines that start with five hyphens and BEGIN",
         |(_, hint)| hint,
     )
 }

@@ -40,7 +40,7 @@ pub async fn page(
         fill(&mut page);
         page.text()
     });
-    page.await.expect("plain numbers are read without a panic")
+    page.await.expect("rendering metrics does not panic")
 }
 
 impl MetricsPage {

@@ -27,7 +27,7 @@ pub fn fill(bytes: &mut [u8]) {
     }
     // This can only fail before the kernel's entropy pool is initialized, early in boot.
     let fill_from_os =
-        |bytes: &mut [u8]| getrandom::fill(bytes).expect("the system gives random bytes");
+        |bytes: &mut [u8]| getrandom::fill(bytes).expect("the system random source is available");
     if bytes.len() > POOL_BYTES {
         return fill_from_os(bytes);
     }

@@ -38,77 +38,77 @@ macro_rules! causes {
 
 causes! {
     /// The origin is on another host and is not in `http.origins`.
-    Origin: "a page of another host is refused, as its origin is not listed", "http.origins";
+    Origin: "rejected a cross-site request: its origin is not allowed", "http.origins";
     /// The origin differs from this host only in its scheme, typically because a proxy did not
     /// report TLS.
     Scheme:
-        "a page of this host is refused: it was served by another scheme than its request seems to \
-        come by. A proxy in front must be trusted, and say X-Forwarded-Proto",
+        "rejected a request whose origin differs from this host only in its scheme; if a proxy \
+         terminates TLS, it must be trusted and send X-Forwarded-Proto",
         "http.trusted_proxies";
     /// An address exceeded its rate of new connections.
     ConnectionRate:
-        "an address is refused: it has had its new connections for this minute",
+        "rejected a connection: its address exceeded the limit of new connections per minute",
         "limits.connections_per_minute_per_ip";
     /// A private address, which may be shared by many clients, exceeded its rate of new
     /// connections.
     SharedAddressRate:
-        "many clients come from one private address, which is refused: if it hides them, as a proxy \
-        does, name it in http.trusted_proxies; else raise the limit",
+        "rejected a connection: a private address exceeded the limit of new connections per \
+         minute; if it is a proxy, add it to http.trusted_proxies, otherwise raise the limit",
         "limits.connections_per_minute_per_ip";
     /// The node has reached its connection limit.
-    ConnectionLimit: "clients are refused: this node has as many as it may", "limits.connections";
+    ConnectionLimit: "rejected a connection: this node has reached its connection limit", "limits.connections";
     /// A Socket.IO client requested the wrong path.
     Path:
-        "a client is refused: it looks for Socket.IO at another path than this node's",
+        "rejected a client: it requested Socket.IO at the wrong path",
         "listen.path";
     /// The client uses Socket.IO 2 or older.
     Version:
-        "a client is refused: it speaks another protocol than Socket.IO 3 and 4",
-        "none: the client must be newer";
+        "rejected a client: unsupported protocol version, only Socket.IO 3 and 4 are supported",
+        "none: upgrade the client";
     /// The requested transport is disabled.
     Transport:
-        "a client is refused: it asks for a transport that is not offered",
+        "rejected a client: the requested transport is disabled",
         "engine.transports";
     /// The requested namespace does not exist.
     Namespace:
-        "a client is refused: it asks for a namespace that is not there. Name it to have it here, with \
-        linked = true if it is a Socket.IO server's",
+        "rejected a client: unknown namespace; add it to the configuration, with linked = true if \
+         a Socket.IO server handles it",
         "[[namespaces]]";
     /// A packet or request body is too large.
-    PayloadTooLarge: "a client is refused: what it sends is too long", "limits.payload";
+    PayloadTooLarge: "rejected a client: its payload is too large", "limits.payload";
     /// A client does not keep up with the data sent to it.
     SlowReader:
-        "a client is closed: it takes less than it is sent, and too much waits for it",
+        "disconnected a slow reader: its outbox is full",
         "limits.outbox";
     /// A user exceeded the event rate limit.
-    EventRate: "events of a user are refused: there are too many", "limits.events_per_minute_per_user";
+    EventRate: "rejected events: the user exceeded the rate limit", "limits.events_per_minute_per_user";
     /// A user exceeded the subscription limit.
-    SubscriptionLimit: "a user is refused a room: it is in too many", "limits.subscriptions_per_user";
+    SubscriptionLimit: "rejected a subscription: the user is in too many rooms", "limits.subscriptions_per_user";
     /// An address exceeded the login rate limit.
     LoginRatePerIp:
-        "a login is refused: there were too many from its address",
+        "rejected a login: too many attempts from this address",
         "limits.logins_per_minute_per_ip";
     /// A username exceeded the login rate limit.
     LoginRatePerUser:
-        "a login is refused: there were too many under its name",
+        "rejected a login: too many attempts for this username",
         "limits.logins_per_minute_per_user";
     /// A trusted proxy sent no PROXY protocol header, or an invalid one.
     MissingProxyHeader:
-        "a connection of a trusted proxy is refused: it must begin with a header of the PROXY \
-        protocol",
+        "rejected a connection from a trusted proxy: it must start with a valid PROXY protocol \
+         header",
         "http.proxy_protocol";
     /// A peer sent a PROXY protocol header that was not expected from it.
     UnexpectedProxyHeader:
-        "a connection is refused: it begins with a header of the PROXY protocol, which is read \
-        with http.proxy_protocol from http.trusted_proxies alone",
+        "rejected a connection that starts with a PROXY protocol header; the header is accepted \
+         only with http.proxy_protocol, and only from http.trusted_proxies",
         "http.trusted_proxies";
     /// Forwarding headers from a trusted proxy disagree about the client's address.
     ConflictingClientIp:
-        "the headers of a trusted proxy name different clients, so it counts as the client: say \
-        which header is the proxy's own",
+        "forwarding headers from a trusted proxy disagree about the client, so the proxy's \
+         address is used; configure the header that the proxy sets",
         "http.client_ip_header";
     /// The client presented no valid session.
-    InvalidSession: "a client is not let in: what it shows is no session that counts here", "auth.mode";
+    InvalidSession: "rejected a client: it has no valid session", "auth.mode";
 }
 
 /// One log throttle per cause.

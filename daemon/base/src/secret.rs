@@ -31,8 +31,8 @@ impl SecretFile {
     /// Returns a warning if the file started with a byte-order mark.
     pub fn bom_warning(&self) -> Option<&'static str> {
         self.has_bom.then_some(
-            "its file begins with a byte-order mark, which is no part of the secret. Earlier releases \
-             counted it: if another program still does, remove it from the file",
+            "the file starts with a byte-order mark, which is not part of the secret. Earlier \
+             releases included it; if another program still does, remove it from the file",
         )
     }
 }
@@ -59,16 +59,17 @@ pub fn warning(secret: &str) -> Option<&'static str> {
             .into_iter()
             .any(is_quoted) =>
         {
-            "it stands in quotes, which count as part of the secret"
+            "the secret is enclosed in quotes, which count as part of it"
         }
         _ if secret.contains(['\r', '\n']) => {
-            "it has a line break, and all lines count as one secret"
+            "the secret contains a line break, and all lines count as one secret"
         }
         _ if secret.contains(is_invisible) || secret != secret.trim() => {
-            "it has an invisible character or a space at an end, which counts as part of the secret"
+            "the secret contains an invisible character or surrounding whitespace, which counts \
+             as part of it"
         }
         _ if name.is_some_and(|(name, value)| is_variable(name) && value.len() > 1) => {
-            "it begins with NAME=, which counts as part of the secret"
+            "the secret starts with NAME=, which counts as part of it"
         }
         _ => return None,
     })

@@ -22,8 +22,12 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     };
     // UTF-16 without a mark can be valid UTF-8, but it contains NUL bytes.
     let text = text.filter(|text| !text.contains('\0'));
-    let text =
-        text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is no text in UTF-8"))?;
+    let text = text.ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file is not valid UTF-8 text",
+        )
+    })?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

@@ -52,22 +52,22 @@ pub enum TlsError {
         reason: String,
     },
     /// The certificate's X.509 version is not 3.
-    #[error("tls.cert is an X.509 certificate of version {0}, and TLS takes version 3 alone")]
+    #[error("tls.cert is an X.509 certificate of version {0}, but TLS requires version 3")]
     Version(u32),
     /// The key type is unsupported. Holds the size of the certificate's RSA key in bits, if it has
     /// one.
     #[error(
-        "tls.key is damaged or of an unsupported type{}: supported are RSA of 2048 to 4096 bits, P-256, \
-         P-384 and Ed25519. `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256` makes one, \
-         which needs a new certificate",
+        "tls.key is damaged or of an unsupported type{}: supported types are RSA of 2048 to 4096 \
+         bits, P-256, P-384 and Ed25519. `openssl genpkey -algorithm EC -pkeyopt \
+         ec_paramgen_curve:P-256` creates such a key, which needs a new certificate",
         .0.map(|bits| format!(" (the certificate is for RSA of {bits} bits)")).unwrap_or_default()
     )]
     KeyType(Option<usize>),
     /// The key does not match the first certificate.
     #[error(
-        "tls.cert and tls.key cannot be used together: the key is not that of the first certificate, \
-         which must be the server's own. Compare `openssl x509 -noout -pubkey -in CERT` with `openssl \
-         pkey -pubout -in KEY`"
+        "tls.cert and tls.key cannot be used together: the key does not match the first \
+         certificate, which must be the server's own. Compare `openssl x509 -noout -pubkey -in \
+         CERT` with `openssl pkey -pubout -in KEY`"
     )]
     Mismatch,
     /// Certificate and key cannot be used for another reason.
@@ -224,7 +224,7 @@ pub fn load_root_store(file: &Path) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for root in found {
         let added = roots.add(root);
-        added.map_err(|error| format!("a certificate in it is none: {error}"))?;
+        added.map_err(|error| format!("the file contains an invalid certificate: {error}"))?;
     }
     Ok(roots)
 }

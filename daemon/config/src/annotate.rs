@@ -7,39 +7,37 @@ use super::{Channel, Class, Config, Hook, Param, Snapshot, Stored, Stream};
 /// Column at which comments are wrapped.
 const MAX_COMMENT_WIDTH: usize = 96;
 
-const FILE_INTRO: &str = "\
-All settings of Tidings with their defaults. Keep only what you change: what is not said here has \
-the value shown. Each setting is also an environment variable, which then comes first: \
-TIDINGS_LISTEN__PUBLIC=127.0.0.1:9000, lists with commas between their items. A wrong or unknown \
-setting stops the program before it listens; `tidings check` tells without starting it.";
+const FILE_INTRO: &str = "Tidings configuration, with every setting at its default. Keep only the settings that you \
+     change; omitted ones have the value shown here. Every setting can also be given as an \
+     environment variable, which takes precedence, for example \
+     TIDINGS_LISTEN__PUBLIC=127.0.0.1:9000; separate list items with commas. An invalid or unknown \
+     setting stops the program before it opens any port. Use `tidings check` to validate a \
+     configuration without starting a node.";
 
-const NAMESPACES_HELP: &str = "\
-Namespaces: separate places on one connection, each with rooms of its own. Say [[namespaces]] once \
-for each that is to be the gateway's own. Without any, \"/\" is, until a Socket.IO server is linked: from \
-then on that has all of them. If any is linked, so are those that are not named; else they are refused.";
+const NAMESPACES_HELP: &str = "Namespaces: independent sets of rooms that share one connection. Add one [[namespaces]] \
+     table for each namespace. If there are none, the gateway serves \"/\" until a Socket.IO \
+     server is linked, which then takes over all namespaces. Namespaces that are not listed are \
+     linked if any listed one is; otherwise connections to them are rejected.";
 
-const CHANNELS_HELP: &str = "\
-Channels: what clients may subscribe to. Naming one here replaces all of these, which are made \
-for a trading dashboard. A channel NAME defines the events `subscribe:NAME` and \
-`unsubscribe:NAME`; whoever sends an event to one of its rooms need not know the channel.";
+const CHANNELS_HELP: &str = "Channels: what clients can subscribe to. The channels below are the built-in ones for a \
+     trading dashboard; defining any channel in this file replaces all of them. A channel NAME \
+     defines the events `subscribe:NAME` and `unsubscribe:NAME`. Backends emit to its rooms and do \
+     not need to know about the channel.";
 
-const SNAPSHOT_HELP: &str = "\
-The documents in MongoDB that a subscription is answered with, as they are when its rooms are \
-joined.";
+const SNAPSHOT_HELP: &str = "A MongoDB query whose result is returned with the subscription. It runs after the client has \
+     joined the rooms.";
 
-const STORED_HELP: &str = "\
-A user's own list of values in MongoDB, such as a watchlist, for a channel with one variable.";
+const STORED_HELP: &str = "A per-user list of values in MongoDB to subscribe to, such as a watchlist. Requires a \
+     channel with exactly one client-supplied variable.";
 
-const STREAMS_HELP: &str = "\
-Streams: changes in MongoDB that become events. Say [[mongodb.streams]] once for each. They need a \
-replica set; one node of a cluster reads each.";
+const STREAMS_HELP: &str = "Streams: turn changes in MongoDB into events. Add one [[mongodb.streams]] table for each \
+     stream. Requires a replica set. In a cluster, each stream is read by one node at a time.";
 
-const HOOKS_HELP: &str = "\
-Hooks: URLs of the application that are told of clients, and answer their events. Say [[hooks]] once for \
-each.";
+const HOOKS_HELP: &str = "Hooks: application URLs that are notified of clients and reply to their events. Add one \
+     [[hooks]] table for each URL.";
 
-const PARAMS_HELP: &str = "\
-What a client may supply for {VARIABLE}; for what is not said here,";
+const PARAMS_HELP: &str =
+    "Rules for the value that a client supplies for {VARIABLE}. The default is";
 
 /// Returns a configuration file that documents every setting and sets it to its default.
 pub fn annotated_defaults() -> String {
@@ -81,9 +79,7 @@ impl TomlWriter {
         self.comment(CHANNELS_HELP);
         self.document_keys("  ", &CHANNEL_KEYS);
         let default = inline_table(&Param::default());
-        self.comment(&format!(
-            "  params.VARIABLE: {PARAMS_HELP} {default} holds."
-        ));
+        self.comment(&format!("  params.VARIABLE: {PARAMS_HELP} {default}."));
         self.document_keys("    ", &PARAM_KEYS);
         self.comment(&format!("  snapshot: {SNAPSHOT_HELP}"));
         self.document_keys("    ", Snapshot::KEYS);
@@ -235,7 +231,7 @@ mod tests {
         ];
         for name in tables.concat() {
             let has_row = manual.contains(&format!("| `{name}` |"));
-            assert!(has_row, "no row for a channel's {name}");
+            assert!(has_row, "no row for the key {name}");
         }
     }
 }

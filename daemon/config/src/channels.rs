@@ -30,13 +30,13 @@ pub(super) const NAMESPACE_KEYS: [ConfigKey<Namespace>; 2] = [
     key!(
         value_type::NAMESPACE,
         name,
-        "What clients connect to; \"/\" if they name none."
+        "Name of the namespace. Clients that specify none connect to \"/\"."
     ),
     key!(
         value_type::BOOLEAN,
         linked,
-        "Whether a Socket.IO server that is linked to the node decides over its clients and answers \
-         their events. A * in such a name stands for any text."
+        "Whether a linked Socket.IO server accepts this namespace's clients and handles their \
+         events. The name of a linked namespace may contain * as a wildcard."
     ),
 ];
 
@@ -65,49 +65,52 @@ pub(super) const CHANNEL_KEYS: [ConfigKey<ChannelBuilder>; 8] = [
     key!(
         value_type::ROOMS,
         rooms,
-        "The rooms that `subscribe:NAME` joins. {user} is the session's user; the client supplies \
-         every other variable, one value or a list ({symbol}: `symbol` or `symbols`)."
+        "Rooms that `subscribe:NAME` joins. {user} is the session's user. The client supplies \
+         every other variable, as one value or as a list ({symbol}: `symbol` or `symbols`)."
     ),
     key!(
         value_type::CLASS,
         class,
-        "\"live\": each event at most once. \"conflated\": the newest value, at most one an \
-         interval. \"recoverable\": each event once and in order, also across a reconnection."
+        "Delivery guarantee. \"live\": each event at most once. \"conflated\": only the latest \
+         value, at most once per interval. \"recoverable\": each event exactly once and in order, \
+         even across a reconnect."
     ),
     maybe!(
         value_type::DURATION,
         (interval),
         DEFAULT_CONFLATION_INTERVAL,
-        "Least time between two values of a conflated room; only for that class."
+        "Minimum time between two values of a room. Only for class \"conflated\"."
     ),
     maybe!(
         value_type::DURATION,
         (keeps.window),
         Duration::ZERO,
-        "How long events of a recoverable room are kept, if not for recovery.window; clients cannot \
-         come back after that in any case."
+        "How long events of a recoverable room are retained; defaults to recovery.window. Clients \
+         cannot recover after recovery.window, whatever this is set to."
     ),
     maybe!(
         value_type::POSITIVE,
         (keeps.max_entries),
         0,
-        "Events kept of a recoverable room, if not recovery.entries_per_room."
+        "Maximum number of events retained per recoverable room; defaults to \
+         recovery.entries_per_room."
     ),
     maybe!(
         value_type::SIZE,
         (keeps.max_bytes),
         0,
-        "Bytes kept of a recoverable room, if not as many as recovery.memory allows."
+        "Maximum bytes retained per recoverable room; by default only recovery.memory limits them."
     ),
     key!(
         value_type::BOOLEAN,
         presence,
-        "Whether those in its rooms are told which users come and go; not for class \"conflated\"."
+        "Whether room members are notified when users join and leave. Not available for class \
+         \"conflated\"."
     ),
     key!(
         value_type::NAMESPACE,
         namespace,
-        "Where the channel is offered; one of [[namespaces]]."
+        "Namespace in which the channel is available; must be one of [[namespaces]]."
     ),
 ];
 
@@ -116,14 +119,14 @@ pub(super) const PARAM_KEYS: [ConfigKey<Param>; 3] = [
     key!(
         value_type::CHARS,
         chars,
-        "The characters a client's value may have."
+        "Characters allowed in the client's value."
     ),
     ConfigKey {
         name: "max",
         ..key!(
             value_type::POSITIVE,
             max_len,
-            "The most characters it may have."
+            "Maximum length of the value, in characters."
         )
     },
     ConfigKey {
@@ -131,7 +134,7 @@ pub(super) const PARAM_KEYS: [ConfigKey<Param>; 3] = [
         ..key!(
             value_type::CASE,
             upper,
-            "\"upper\" upper-cases it first, so that a and A are one room."
+            "\"upper\" converts the value to upper case first, so that a and A are the same room."
         )
     },
 ];
@@ -249,7 +252,7 @@ impl ChannelBuilder {
             return;
         }
         let message = format!(
-            "only a channel of class \"recoverable\" keeps events; this one is \"{}\"",
+            "only a channel of class \"recoverable\" retains events; this one is \"{}\"",
             self.class.name()
         );
         let class = format!("channels.{name}.class");
@@ -267,8 +270,8 @@ impl ChannelBuilder {
     /// leave.
     fn check_presence(&self, name: &str, problems: &mut Problems) {
         if self.presence && self.class == Class::Conflated {
-            let message = "a channel of class \"conflated\" keeps its newest event only, and cannot \
-                        tell of each who comes and goes";
+            let message = "presence is not available for class \"conflated\", which delivers only the \
+                 latest event and would drop joins and leaves";
             let class = format!("channels.{name}.class");
             let key = format!("channels.{name}.presence");
             problems.add_conflict(&key, "true", &[&class], message);
@@ -301,8 +304,10 @@ impl ChannelBuilder {
                 return;
             }
             let message = match param.as_str() {
-                USER_VARIABLE => "{user} is the session's user: no client supplies it".to_owned(),
-                _ if known.is_empty() => "the channel's rooms have no variable".to_owned(),
+                USER_VARIABLE => {
+                    "{user} is the session's user and cannot be supplied by clients".to_owned()
+                }
+                _ if known.is_empty() => "the channel's rooms have no variables".to_owned(),
                 _ => format!(
                     "no such variable in the channel's rooms: {}",
                     known.join(", ")

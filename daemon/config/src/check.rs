@@ -39,8 +39,8 @@ fn check_data_dir(config: &Config, problems: &mut Problems) {
     let length = socket.as_os_str().len();
     if length > MAX_SOCKET_PATH_BYTES {
         let message = format!(
-            "too long for the admin socket in it: a socket's path has at most \
-             {MAX_SOCKET_PATH_BYTES} bytes, {} has {length}",
+            "too long: a Unix socket path is limited to {MAX_SOCKET_PATH_BYTES} bytes, but the \
+             admin socket {} would have {length}",
             socket.display()
         );
         let value = quoted(config.node.data_dir.display());
@@ -52,12 +52,12 @@ fn check_listeners(config: &Config, problems: &mut Problems) {
     let listen = &config.listen;
     let value = quoted(listen.private);
     if addresses_collide(listen.public, listen.private) {
-        let message = format!("collides with listen.public = {}", quoted(listen.public));
+        let message = format!("conflicts with listen.public = {}", quoted(listen.public));
         problems.add_conflict("listen.private", value.clone(), &["listen.public"], message);
     }
     if !is_loopback(listen.private) && !config.uses_tls() && !listen.insecure_private {
-        let message = "API keys would travel in the clear: beyond loopback it needs [tls] or [acme], \
-                    or listen.insecure_private = true";
+        let message = "API keys would be sent unencrypted; a non-loopback address requires [tls], [acme] or \
+             listen.insecure_private = true";
         let others = [
             "listen.insecure_private",
             "tls.cert",
@@ -74,15 +74,15 @@ fn check_quic(config: &Config, problems: &mut Problems) {
     };
     let cluster = &config.cluster;
     if !config.uses_tls() {
-        let message = "WebTransport is always encrypted: it needs [tls] or [acme]";
+        let message = "WebTransport is always encrypted and requires [tls] or [acme]";
         let others = ["tls.cert", "tls.key", "acme.domains"];
         problems.add_conflict("listen.quic", quoted(quic), &others, message);
     } else if !config.engine.transports.websocket {
-        let message = "it goes by the rules for WebSockets, which engine.transports leaves out";
+        let message = "WebTransport requires \"websocket\" in engine.transports";
         let others = ["engine.transports"];
         problems.add_conflict("listen.quic", quoted(quic), &others, message);
     } else if cluster.key.is_some() && addresses_collide(quic, cluster.listen) {
-        let message = format!("collides with cluster.listen = {}", quoted(cluster.listen));
+        let message = format!("conflicts with cluster.listen = {}", quoted(cluster.listen));
         problems.add_conflict("listen.quic", quoted(quic), &["cluster.listen"], message);
     }
 }
@@ -96,13 +96,13 @@ fn check_redis(config: &Config, problems: &mut Problems) {
     ];
     for (key, other) in others {
         if addresses_collide(redis, other) {
-            let message = format!("collides with {key} = {}", quoted(other));
+            let message = format!("conflicts with {key} = {}", quoted(other));
             problems.add_conflict("listen.redis", quoted(redis), &[key], message);
         }
     }
     if !is_loopback(redis) && !listen.insecure_private {
-        let message = "API keys would travel in the clear, as this port speaks no TLS: beyond \
-                    loopback it needs listen.insecure_private = true";
+        let message = "API keys would be sent unencrypted, as this port does not support TLS; a \
+             non-loopback address requires listen.insecure_private = true";
         let others = ["listen.insecure_private"];
         problems.add_conflict("listen.redis", quoted(redis), &others, message);
     }
@@ -117,7 +117,7 @@ fn check_tls(config: &Config, problems: &mut Problems) {
         let value = quoted(redact_path(path));
         if path.as_os_str().is_empty() {
             let value = quoted("");
-            let message = format!("needed together with {partner}: the path of a PEM file");
+            let message = format!("must be the path of a PEM file when {partner} is set");
             problems.add_conflict(key, value, &[partner], message);
         } else if path.exists() && !path.is_file() {
             problems.add_conflict(key, value, &[], "must be a PEM file".to_owned());
@@ -134,12 +134,12 @@ fn check_acme(config: &Config, problems: &mut Problems) {
     }
     let value = format!("{:?}", acme.domains);
     if config.tls.is_some() {
-        let message = "[tls] names a certificate already: set the one or the other";
+        let message = "cannot be combined with [tls]; configure only one of them";
         problems.add_conflict("acme.domains", value, &["tls.cert", "tls.key"], message);
     }
     if !acme.terms_agreed {
         let message = format!(
-            "must be true: {} issues nothing to who has not agreed to its terms",
+            "must be true: {} issues certificates only if you accept its terms of service",
             acme.directory
         );
         let others = ["acme.domains", "acme.directory"];
@@ -147,7 +147,7 @@ fn check_acme(config: &Config, problems: &mut Problems) {
     }
     let (has_key, is_valid_key) = (acme.eab_hmac_key.is_some(), acme.hmac_key().is_some());
     if acme.eab_kid.is_empty() == has_key || has_key != is_valid_key {
-        let message = "eab_kid and eab_hmac_key go together, the key in base64";
+        let message = "eab_kid and eab_hmac_key must be set together, and the key must be base64";
         let (value, others) = (quoted(&acme.eab_kid), ["acme.eab_hmac_key"]);
         problems.add_conflict("acme.eab_kid", value, &others, message);
     }
@@ -161,7 +161,8 @@ fn check_acme(config: &Config, problems: &mut Problems) {
 fn check_client_dir(config: &Config, problems: &mut Problems) {
     let missing = |dir: &&Path| !dir.is_dir();
     if let Some(dir) = config.listen.client_dir.as_deref().filter(missing) {
-        let message = "no such folder; it is the dist folder of an installed socket.io-client";
+        let message =
+            "no such directory; set it to the dist directory of an installed socket.io-client";
         problems.add_conflict("listen.client_dir", quoted(dir.display()), &[], message);
     }
 }
@@ -170,7 +171,7 @@ fn check_cluster(config: &Config, problems: &mut Problems) {
     let cluster = &config.cluster;
     let Some(key) = &cluster.key else {
         if !cluster.seeds.is_empty() {
-            let message = "of no use without cluster.key: `tidings cluster key` makes one";
+            let message = "requires cluster.key; create one with `tidings cluster key`";
             let value = format!("{:?}", cluster.seeds);
             problems.add_conflict("cluster.seeds", value, &["cluster.key"], message);
         }
@@ -182,7 +183,7 @@ fn check_cluster(config: &Config, problems: &mut Problems) {
     let name = &config.node.name;
     if !is_host_name(name) {
         let message =
-            "must be a host name in a cluster: letters, digits, - and ., at most 200 of them";
+            "must be a valid host name in a cluster: at most 200 letters, digits, - and .";
         problems.add_conflict("node.name", quoted(name), &["cluster.key"], message);
     }
     let (Some(address), Some(advertise)) = (cluster.address(), &cluster.advertise) else {
@@ -194,7 +195,7 @@ fn check_cluster(config: &Config, problems: &mut Problems) {
         problems.add_conflict("cluster.advertise", quoted(advertise), &[], message);
     } else if !listen.is_unspecified() && listen.is_ipv4() != address.is_ipv4() {
         let message = format!(
-            "is of another address family (IPv4 or IPv6) than cluster.listen = {}",
+            "must have the same address family (IPv4 or IPv6) as cluster.listen = {}",
             quoted(cluster.listen)
         );
         problems.add_conflict(
@@ -220,7 +221,7 @@ fn check_mongodb(config: &Config, problems: &mut Problems) {
             _ => None,
         });
         if let Some((name, key)) = found {
-            let message = "needs a MongoDB: set mongodb.uri";
+            let message = "requires MongoDB; set mongodb.uri";
             let others = ["mongodb.uri", "mongodb.uri_file"];
             let key = format!("channels.{name}.{key}");
             problems.add_conflict(&key, "{…}", &others, message);
@@ -245,7 +246,7 @@ fn check_mongodb(config: &Config, problems: &mut Problems) {
     }
     let lacks_database = matches!(parse_uri(uri.expose()), Ok(None));
     if lacks_database && mongodb.database.is_empty() {
-        let message = "needed, as the connection string names no database (…@host/DATABASE)";
+        let message = "required, because the connection string names no database (…@host/DATABASE)";
         let others = ["mongodb.uri", "mongodb.uri_file"];
         problems.add_conflict("mongodb.database", quoted(""), &others, message);
     }
@@ -257,13 +258,14 @@ fn check_admin_ui(config: &Config, problems: &mut Problems) {
         return;
     }
     if admin_ui.password_hash.is_none() {
-        let message = "needed with admin_ui.enabled: `tidings hash-password` makes one";
+        let message =
+            "required when admin_ui.enabled is set; create one with `tidings hash-password`";
         let others = ["admin_ui.enabled", "admin_ui.password_hash_file"];
         problems.add_conflict("admin_ui.password_hash", quoted(""), &others, message);
     }
     let mut names = config.namespaces.iter();
     if names.any(|namespace| namespace.name == admin_ui.namespace) {
-        let message = "is among [[namespaces]], where any client may connect";
+        let message = "must not be listed in [[namespaces]], which any client may connect to";
         let others = ["namespaces", "namespaces.name"];
         let value = quoted(&admin_ui.namespace);
         problems.add_conflict("admin_ui.namespace", value, &others, message);
@@ -288,7 +290,7 @@ fn check_outbox(config: &Config, problems: &mut Problems) {
     if limits.outbox < limits.payload {
         let display = |bytes: &usize| (value_type::SIZE.show)(bytes).to_string();
         let message = format!(
-            "must not be less than limits.payload = {}, or one packet could fill it",
+            "must be at least limits.payload = {}, or a single packet could overflow it",
             display(&limits.payload)
         );
         let (display, others) = (display(&limits.outbox), ["limits.payload"]);
@@ -301,7 +303,8 @@ fn check_drain(config: &Config, problems: &mut Problems) {
     if drain.spread > drain.deadline {
         let display = |time: &_| (value_type::DURATION.show)(time).to_string();
         let message = format!(
-            "must not be longer than drain.deadline = {}, or some clients would never be told",
+            "must not exceed drain.deadline = {}, or the node would exit before all clients are \
+             moved",
             display(&drain.deadline)
         );
         let (display, others) = (display(&drain.spread), ["drain.deadline"]);
@@ -316,7 +319,7 @@ fn check_namespaces(config: &Config, problems: &mut Problems) {
         .map(|namespace| &namespace.name)
         .collect();
     if names.is_empty() {
-        let message = "at least one is needed, such as \"/\"";
+        let message = "at least one namespace is required, such as \"/\"";
         problems.add_conflict("namespaces", "[]", &["namespaces.name"], message);
     }
     for (at, name) in names.iter().enumerate() {

@@ -65,7 +65,7 @@ pub(super) fn host_name() -> String {
 pub(super) fn trading_profile() -> BTreeMap<String, Channel> {
     let recoverable = |room| channel(room, Class::Recoverable);
     let symbol = Param {
-        chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol characters are legal"),
+        chars: CharSet::parse("A-Z0-9.^=/:-").expect("the symbol character set is valid"),
         max_len: 32,
         upper: true,
     };
@@ -83,7 +83,7 @@ pub(super) fn trading_profile() -> BTreeMap<String, Channel> {
 
 fn channel(room: &str, class: Class) -> Channel {
     Channel {
-        rooms: vec![RoomTemplate::parse(room).expect("the profile's room names are legal")],
+        rooms: vec![RoomTemplate::parse(room).expect("the built-in room templates are valid")],
         class,
         interval: Duration::ZERO,
         retention: Retention::default(),

@@ -83,10 +83,12 @@ pub(super) fn warnings(config: &Config) -> impl Iterator<Item = String> {
                     return None;
                 }
                 (Some((_, name)), _) => format!("there is no channel {name:?} in its namespace"),
-                (None, "connection") => "a client's coming is called \"connect\"".to_owned(),
+                (None, "connection") => {
+                    "the event for a new client is called \"connect\"".to_owned()
+                }
                 (None, _) => return None,
             };
-            Some(format!("hooks.events has {event:?}, and {message}"))
+            Some(format!("hooks.events contains {event:?}, but {message}"))
         })
     })
 }
@@ -101,7 +103,7 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
         }
         let others = &config.hooks[..at];
         if others.iter().any(|other| other.url == hook.url) {
-            let message = "is the URL of two hooks: list all its events in one";
+            let message = "is used by two hooks; list all of its events in one";
             problems.add_conflict("hooks.url", format!("{:?}", hook.url), &[], message);
         }
         if hook.events.is_empty() {
@@ -109,7 +111,8 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
             problems.add_conflict("hooks.events", "[]", &[], message);
         }
         if hook.secret.is_none() {
-            let message = "needed: anybody could send requests to the application otherwise";
+            let message =
+                "required, so that the application can verify that requests come from this node";
             problems.add_conflict("hooks.secret", quoted(""), &["hooks.secret_file"], message);
         }
         if let Some(file) = &hook.ca
@@ -120,9 +123,10 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
         let mut known = config.namespaces.iter();
         let named = known.find(|namespace| namespace.matches(&hook.namespace));
         let message = match named {
-            None => "is not among [[namespaces]]",
+            None => "is not listed in [[namespaces]]",
             Some(named) if named.linked => {
-                "is linked: its server hears of all that clients do, so name another, or remove the hook"
+                "is a linked namespace, whose events all go to the linked server; choose another \
+                 namespace or remove the hook"
             }
             Some(_) => continue,
         };
@@ -188,7 +192,10 @@ mod tests {
         let config = read(&format!("[[hooks]]\n{good}")).unwrap();
         assert_eq!(config.hooks[0].timeout, Duration::from_secs(3));
         for (more, message) in [
-            ("namespace = '/b'", "hooks.namespace = \"/b\": is not among"),
+            (
+                "namespace = '/b'",
+                "hooks.namespace = \"/b\": is not listed in",
+            ),
             ("timeout = '0s'", "hooks.timeout"),
             ("secret_file = '/nowhere'", "hooks.secret_file"),
             ("url2 = ''", "hooks.url2: unknown"),

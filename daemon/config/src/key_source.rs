@@ -39,8 +39,8 @@ impl KeySource {
             Self::Inline(text) => ClusterKey::parse(text.expose()),
             Self::File(path) => ClusterKey::parse(&text_file::read(path).map_err(|error| {
                 format!(
-                    "cannot be read: {error}; it must be a key file's path, that file's text, or a \
-                     random secret of 32 or more letters and digits"
+                    "cannot be read: {error}; expected the path of a key file, the contents of \
+                     one, or a random secret of 32 or more letters and digits"
                 )
             })?),
         };

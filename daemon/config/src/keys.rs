@@ -177,13 +177,14 @@ macro_rules! tls_key {
 
 const TLS_SECTION: Section = Section {
     name: "tls",
-    help: "The certificate of listen.public, and of listen.private unless that is on loopback. Without one, both speak plain HTTP.",
+    help: "TLS certificate for listen.public, and for listen.private unless that is on loopback. \
+         Without one, both serve plain HTTP.",
     keys: &[
         tls_key!(
             cert,
-            "The certificate chain, the node's own certificate first."
+            "Certificate chain, starting with the node's own certificate."
         ),
-        tls_key!(key, "The private key of that certificate."),
+        tls_key!(key, "Private key of the certificate."),
     ],
 };
 
@@ -459,10 +460,10 @@ settings! {
     session: SharedSession {
         /// Path of the user id within a session, with dots between field names: userId,
         /// passport.user.
-        user_field: FieldPath = FieldPath::parse("userId").expect("it is one name"), FIELD_PATH;
+        user_field: FieldPath = FieldPath::parse("userId").expect("the default field path is valid"), FIELD_PATH;
         /// Template for the _id of a session document, matching connect-mongo's transformId. {sid}
         /// is the session id and {sha256} its SHA-256 in hexadecimal.
-        document_id: DocumentIdTemplate = DocumentIdTemplate::parse("{sid}").expect("it has the session id once"), DOCUMENT_ID;
+        document_id: DocumentIdTemplate = DocumentIdTemplate::parse("{sid}").expect("the default template is valid"), DOCUMENT_ID;
         /// Secret with which the application encrypts sessions, if it does: connect-mongo's
         /// crypto.secret, or the secret of its Web Crypto adapter. Prefer the environment or
         /// secret_file to writing it in this file.

@@ -147,7 +147,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> ConfigError {
         .find(|c| c.is_whitespace() && !c.is_ascii())
     {
         let code = u32::from(c);
-        message += &format!("; the line has a space of another kind (U+{code:04X})");
+        message += &format!("; the line contains a non-ASCII whitespace character (U+{code:04X})");
     }
     ConfigError::Syntax { line, message }
 }
@@ -258,7 +258,7 @@ fn assign<T>(
     let Err(invalid) = (key.set)(target, raw) else {
         let months = raw.text().filter(|_| key.allowed.contains("duration"));
         if let Some(text) = months.filter(|text| text.contains('M')) {
-            let message = "`M` stands for months; minutes are `m`";
+            let message = "`M` means months; use `m` for minutes";
             problems.warn(format!(
                 "{}.{} = {text:?}: {message}",
                 location.table, location.name

@@ -40,7 +40,7 @@ impl Param {
 impl Default for Param {
     fn default() -> Self {
         Self {
-            chars: CharSet::parse(DEFAULT_CHARS).expect("the default character set is legal"),
+            chars: CharSet::parse(DEFAULT_CHARS).expect("the default character set is valid"),
             max_len: DEFAULT_MAX_LEN,
             upper: false,
         }
@@ -66,7 +66,7 @@ pub enum CharSetError {
     #[error("has the control character {0:?}")]
     ControlChar(char),
     /// A range ends before it starts.
-    #[error("has the range {0}-{1}, which runs backwards")]
+    #[error("has the reversed range {0}-{1}")]
     ReversedRange(char, char),
 }
 

@@ -20,7 +20,7 @@ pub enum ConfigError {
         error: io::Error,
     },
     /// The file is not valid TOML. The offending text is omitted, as it may be a secret.
-    #[error("line {line} of the configuration file is not TOML: {message}")]
+    #[error("line {line} of the configuration file is not valid TOML: {message}")]
     Syntax {
         /// Line number, starting at 1.
         line: usize,
@@ -154,7 +154,7 @@ pub(super) fn unknown_key_message<'a>(
         Some(other) => format!("; did you mean {other}?"),
         None => ";".to_owned(),
     };
-    format!("unknown{hint} known here: {}", known.join(", "))
+    format!("unknown{hint} valid keys: {}", known.join(", "))
 }
 
 /// Returns the known name closest to `name`, if it is close enough to be a typo.
@@ -208,11 +208,11 @@ mod tests {
         let known = ["public", "private"];
         assert_eq!(
             unknown_key_message("pubic", known),
-            "unknown; did you mean public? known here: public, private"
+            "unknown; did you mean public? valid keys: public, private"
         );
         assert_eq!(
             unknown_key_message("colour", known),
-            "unknown; known here: public, private"
+            "unknown; valid keys: public, private"
         );
     }
 }

@@ -26,16 +26,16 @@ pub enum RoomTemplateError {
     #[error("is empty")]
     Empty,
     /// A brace is unmatched.
-    #[error("has a brace without its partner")]
+    #[error("has an unmatched brace")]
     UnmatchedBrace,
     /// A variable's name is not an identifier.
     #[error("variable {0:?} must be a letter followed by letters, digits or `_`")]
     InvalidName(String),
     /// A variable occurs more than once.
-    #[error("names variable {0:?} twice")]
+    #[error("uses variable {0:?} twice")]
     DuplicateVariable(String),
     /// Two variables are adjacent, so the boundary between them would be ambiguous.
-    #[error("needs text between two variables")]
+    #[error("needs literal text between two variables")]
     AdjacentVariables,
 }
 

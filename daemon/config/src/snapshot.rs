@@ -71,7 +71,7 @@ pub struct SortField {
 impl Snapshot {
     /// Returns a query for the documents in `collection` whose `userId` is the subscriber.
     pub(super) fn for_user(collection: &str) -> Self {
-        let filter = Condition::parse("userId={user}").expect("the profile's filter is legal");
+        let filter = Condition::parse("userId={user}").expect("the built-in filter is valid");
         Self {
             collection: collection.into(),
             filter: vec![filter],
@@ -96,7 +96,7 @@ impl Snapshot {
                     key: format!("{table}.filter"),
                     value: Some(format!("{:?}", condition.source)),
                     source: None,
-                    message: format!("{{{variable}}} is no variable of the channel's rooms"),
+                    message: format!("{{{variable}}} is not a variable of the channel's rooms"),
                 });
             }
         }
@@ -106,20 +106,20 @@ impl Snapshot {
 impl Condition {
     /// Parses `FIELD=VALUE` or `FIELD:KIND=VALUE`. The error is a message for the operator.
     pub fn parse(source: &str) -> Result<Self, String> {
-        let (left, right) = source.split_once('=').ok_or("has no =")?;
+        let (left, right) = source.split_once('=').ok_or("is missing =")?;
         let (field, kind) = match left.split_once(':') {
             Some((field, kind)) => (field, Some(kind)),
             None => (left, None),
         };
         if !is_field_path(field) {
-            return Err("has no field before =, or one with $".to_owned());
+            return Err("needs a field name without $ before the =".to_owned());
         }
         let template = || RoomTemplate::parse(right).map_err(|error| format!("value {error}"));
         let value = match kind {
             None => FilterValue::Untyped(template()?),
             Some("string") => FilterValue::Text(template()?),
             Some("objectId") => FilterValue::ObjectId(template()?),
-            Some("int") => FilterValue::Int(right.parse().map_err(|_| "value is no whole number")?),
+            Some("int") => FilterValue::Int(right.parse().map_err(|_| "value is not an integer")?),
             Some("bool") => FilterValue::Bool(
                 right
                     .parse()

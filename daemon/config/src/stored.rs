@@ -12,7 +12,7 @@ settings! {
         /// Collection that contains the lists.
         collection: String = String::new(), REQUIRED_COLLECTION;
         /// Conditions that select the user's documents; {user} is the user's id.
-        filter: Vec<Condition> = vec![Condition::parse("userId={user}").expect("it is legal")], CONDITIONS;
+        filter: Vec<Condition> = vec![Condition::parse("userId={user}").expect("the default filter is valid")], CONDITIONS;
         /// Field that holds the values: a string, a list of strings, or a field of each item in a
         /// list.
         field: String = String::new(), FIELD;
@@ -41,13 +41,14 @@ impl Stored {
         }
         if draft.client_variables().len() != 1 {
             let message =
-                "needs rooms with one variable that clients supply, which the values are of";
+                "requires the channel's rooms to have exactly one client-supplied variable";
             let rooms = format!("channels.{name}.rooms");
             problems.add_conflict(&table, "{…}", &[&rooms], message);
         }
         let others = |condition: &&Condition| condition.variables().any(|it| it != USER_VARIABLE);
         if let Some(condition) = self.filter.iter().find(others) {
-            let message = "has a variable that is not {user}: nobody has supplied it yet";
+            let message = "may only use the variable {user}, because no other value is known when the list \
+                 is read";
             let value = format!("{:?}", condition.to_string());
             problems.add_conflict(&format!("{table}.filter"), value, &[], message);
         }

@@ -53,29 +53,30 @@ pub(super) fn check(config: &Config, problems: &mut Problems) {
         }
         let quoted = |text: &str| format!("{text:?}");
         if streams[..at].iter().any(|other| other.name == stream.name) {
-            let message = "is the name of two streams";
+            let message = "is used by two streams";
             problems.add_conflict("mongodb.streams.name", quoted(&stream.name), &[], message);
         }
         let mut known = config.namespaces.iter();
         if !known.any(|namespace| namespace.name == stream.namespace) {
             let key = "mongodb.streams.namespace";
-            let message = "is not among [[namespaces]]";
+            let message = "is not listed in [[namespaces]]";
             let others = ["namespaces", "namespaces.name"];
             problems.add_conflict(key, quoted(&stream.namespace), &others, message);
         }
         let mut filter = stream.filter.iter();
         if let Some(condition) = filter.find(|it| it.variables().next().is_some()) {
-            let message = "has a variable: a stream is read for nobody in particular";
+            let message =
+                "must not contain variables, because a stream is not read for a particular user";
             let value = quoted(&condition.to_string());
             problems.add_conflict("mongodb.streams.filter", value, &[], message);
         }
         if let Some(field) = stream.fields.iter().find(|field| field.contains('.')) {
-            let message = "is no field of the document itself";
+            let message = "must be a top-level field of the document";
             problems.add_conflict("mongodb.streams.fields", quoted(field), &[], message);
         }
     }
     if !streams.is_empty() && config.mongodb.uri.is_none() {
-        let message = "of no use without mongodb.uri";
+        let message = "requires mongodb.uri";
         let others = ["mongodb.uri", "mongodb.uri_file"];
         problems.add_conflict("mongodb.streams", "[…]", &others, message);
     }

@@ -45,7 +45,7 @@ impl SummaryWriter {
         for (at, line) in lines.iter().enumerate() {
             let section = if at == 0 { section } else { "" };
             writeln!(self.0, "{section:LABEL_WIDTH$}{line}")
-                .expect("text can always be written to");
+                .expect("writing to a String cannot fail");
         }
     }
 }
@@ -65,19 +65,19 @@ fn node(config: &Config) -> [String; 2] {
 fn cluster(config: &Config) -> Vec<String> {
     let cluster = &config.cluster;
     let Some(key) = &cluster.key else {
-        return vec!["none: this node is alone".to_owned()];
+        return vec!["none (standalone node)".to_owned()];
     };
     let address = cluster.address().map(|address| address.to_string());
     let address = address.or_else(|| cluster.advertise.clone());
-    let address = address.unwrap_or_else(|| "an address that is found at the start".to_owned());
+    let address = address.unwrap_or_else(|| "an address detected at startup".to_owned());
     let seeds = match comma_separated(&cluster.seeds) {
-        list if list.is_empty() => "others come to it".to_owned(),
-        list => format!("begins with {list}"),
+        list if list.is_empty() => "no seeds, so other nodes must connect to it".to_owned(),
+        list => format!("seeds {list}"),
     };
     vec![
-        format!("{:?}, reached at {address} (UDP); {seeds}", cluster.name),
+        format!("{:?}, advertised as {address} (UDP); {seeds}", cluster.name),
         format!(
-            "key {key}, at most {} wait for one node",
+            "key {key}; send queue of {} per peer",
             format_size(cluster.queue).unwrap_or_else(|| format!("{} bytes", cluster.queue))
         ),
     ]
@@ -87,10 +87,7 @@ fn hooks(config: &Config) -> Vec<String> {
     let hooks = config.hooks.iter().map(|hook| {
         let events = comma_separated(&hook.events);
         let timeout = format_duration(hook.timeout);
-        format!(
-            "{} hears of {events}, and answers within {timeout}",
-            hook.url
-        )
+        format!("{} receives {events}; timeout {timeout}", hook.url)
     });
     hooks.collect()
 }
@@ -98,24 +95,24 @@ fn hooks(config: &Config) -> Vec<String> {
 fn mongodb(config: &Config) -> Vec<String> {
     let mongodb = &config.mongodb;
     if mongodb.uri.is_none() {
-        return vec!["none: nothing is shared".to_owned()];
+        return vec!["not configured".to_owned()];
     }
     let database = match mongodb.database.as_str() {
-        "" => "the database that the connection string (***) names".to_owned(),
+        "" => "database from the connection string (***)".to_owned(),
         name => format!("database {name} (connection string ***)"),
     };
     let sessions = match mongodb.sessions.as_str() {
-        "" => "no sessions are shared".to_owned(),
+        "" => "shared sessions disabled".to_owned(),
         name => format!("sessions in {name}"),
     };
     let timeout = format_duration(mongodb.timeout);
     let mut lines = vec![format!(
-        "{database}; {sessions}; an operation may take {timeout}"
+        "{database}; {sessions}; operation timeout {timeout}"
     )];
     lines.extend(mongodb.streams.iter().map(|stream| {
         let room = stream.room.as_ref().map(RoomTemplate::to_string);
         format!(
-            "stream {}: {} of {} becomes {} in {}",
+            "stream {}: {} on {} emits {} to {}",
             stream.name,
             stream.operations.join(", "),
             stream.collection,
@@ -134,7 +131,7 @@ fn public(config: &Config) -> Vec<String> {
         listen.public, listen.path
     )];
     let quic = listen.quic.iter();
-    lines.extend(quic.map(|quic| format!("{quic} (UDP) for clients that speak WebTransport")));
+    lines.extend(quic.map(|quic| format!("{quic} (UDP) for WebTransport clients")));
     if let Some(tls) = &config.tls {
         let (cert, key) = (tls.cert.display(), tls.key.display());
         lines.push(format!("certificate {cert}, key {key}"));
@@ -145,7 +142,7 @@ fn public(config: &Config) -> Vec<String> {
             &config.acme.directory,
         );
         lines.push(format!(
-            "certificate for {domains} from {directory}, which connects to port 443"
+            "certificate for {domains} from {directory}, validated on port 443"
         ));
     }
     if let Some(dir) = &listen.client_dir {
@@ -161,8 +158,8 @@ fn private(config: &Config) -> Vec<String> {
         "http"
     };
     let key = match config.auth.api_key {
-        Some(_) => "keys made by `tidings key`, and the one that was configured (***)",
-        None => "keys made by `tidings key`",
+        Some(_) => "keys created with `tidings key`, and the configured key (***)",
+        None => "keys created with `tidings key`",
     };
     let lines = [
         format!(
@@ -172,25 +169,28 @@ fn private(config: &Config) -> Vec<String> {
         format!("accepts {key}"),
     ];
     let redis = config.listen.redis.iter();
-    let redis = redis.map(|redis| format!("redis://{redis} for programs that emit through Redis"));
+    let redis = redis.map(|redis| format!("redis://{redis} for Redis emitters"));
     lines.into_iter().chain(redis).collect()
 }
 
 fn authentication(config: &Config) -> String {
     let auth = &config.auth;
     let secret = match auth.secrets.len() {
-        _ if auth.mode == AuthMode::None => return "anyone may connect, as any user".to_owned(),
-        0 => "signed with a secret of this node's own".to_owned(),
+        _ if auth.mode == AuthMode::None => {
+            return "no authentication: anyone may connect as any user".to_owned();
+        }
+        0 => "signed with a generated secret".to_owned(),
         1 => "signed with the configured secret (***)".to_owned(),
         count => format!("signed with the first of {count} secrets (***)"),
     };
     let has_linked = config.namespaces.iter().any(|namespace| namespace.linked);
     let linked = match has_linked && config.linked_server_authenticates() {
-        true => "in linked namespaces whom the server lets in, in others ",
+        true => "the linked server authenticates clients of linked namespaces; other ",
         false => "",
     };
     format!(
-        "{linked}clients with a session, sent in `auth` or the cookie {} ({secret}); a login lasts {}",
+        "{linked}clients need a session, sent in `auth` or the cookie {} ({secret}); sessions \
+         last {}",
         auth.cookie,
         format_duration(auth.session_ttl)
     )
@@ -198,17 +198,17 @@ fn authentication(config: &Config) -> String {
 
 fn origins_and_proxies(config: &Config) -> String {
     let pages = match comma_separated(&config.http.origins) {
-        list if list.is_empty() => "pages of the same host".to_owned(),
-        list => format!("pages of the same host and of {list}"),
+        list if list.is_empty() => "same-host pages may connect".to_owned(),
+        list => format!("same-host pages and {list} may connect"),
     };
     match comma_separated(&config.http.trusted_proxies) {
         list if list.is_empty() => format!("{pages}; forwarding headers are ignored"),
         list => match &config.http.client_ip_header {
             ClientIpHeader::Auto => {
-                format!("{pages}; forwarding headers are believed from {list}")
+                format!("{pages}; forwarding headers are trusted from {list}")
             }
             ClientIpHeader::Named(name) => {
-                format!("{pages}; the client's address in {name} is believed from {list}")
+                format!("{pages}; the {name} header is trusted from {list}")
             }
         },
     }
@@ -226,7 +226,7 @@ fn limits(config: &Config) -> Vec<String> {
             format_limit(limits.connections_per_ip()),
             match limits.connections_per_minute_per_ip {
                 Some(_) => "",
-                None => ", any number where Socket.IO servers are linked",
+                None => ", unlimited if Socket.IO servers are linked",
             }
         ),
         format!(
@@ -243,8 +243,7 @@ fn limits(config: &Config) -> Vec<String> {
             format_limit(limits.logins_per_minute_per_user)
         ),
         format!(
-            "{} in a packet, {} waiting for a slow reader, {} in a request's head, {} in an API \
-             request",
+            "{} per packet, {} send buffer per client, {} of request headers, {} per API request",
             format_bytes(limits.payload),
             format_bytes(limits.outbox),
             format_bytes(limits.header),
@@ -255,7 +254,7 @@ fn limits(config: &Config) -> Vec<String> {
         let refused =
             u64::from(limits.abuse_windows) * u64::from(limits.events_per_minute_per_user);
         lines.push(format!(
-            "disconnected after {refused} refused events within a minute"
+            "clients are disconnected after {refused} rejected events within a minute"
         ));
     }
     lines
@@ -274,7 +273,7 @@ fn engine(config: &Config) -> [String; 2] {
             format_duration(config.auth.connect_timeout)
         ),
         format!(
-            "a ping every {}, gone after {} without an answer",
+            "ping interval {}, ping timeout {}",
             format_duration(engine.ping_interval),
             format_duration(engine.ping_timeout)
         ),
@@ -291,7 +290,7 @@ fn namespaces(config: &Config) -> [String; 1] {
         })
         .collect();
     let until = match config.yields_to_linked_server() {
-        true => ", until a Socket.IO server is linked: then all are its",
+        true => ", until a linked Socket.IO server takes over all namespaces",
         false => "",
     };
     [names.join(" ") + until]
@@ -299,7 +298,7 @@ fn namespaces(config: &Config) -> [String; 1] {
 
 fn channels(config: &Config) -> Vec<String> {
     if config.channels.is_empty() {
-        return vec!["none: clients can subscribe to nothing".to_owned()];
+        return vec!["none: clients cannot subscribe to anything".to_owned()];
     }
     config
         .channels
@@ -315,7 +314,7 @@ fn channels(config: &Config) -> Vec<String> {
 fn channel_mongodb_lines(name: &str, channel: &Channel) -> Vec<String> {
     let of = |collection: &str, filter: &[Condition]| match comma_separated(filter) {
         list if list.is_empty() => collection.to_owned(),
-        list => format!("{collection} with {list}"),
+        list => format!("{collection} where {list}"),
     };
     let mut lines = Vec::new();
     if let Some(snapshot) = &channel.snapshot {
@@ -324,16 +323,16 @@ fn channel_mongodb_lines(name: &str, channel: &Channel) -> Vec<String> {
             (false, limit) => format!("up to {limit} documents"),
         };
         let from = of(&snapshot.collection, &snapshot.filter);
-        lines.push(format!("  is answered with {documents} of {from}"));
+        lines.push(format!("  snapshot: {documents} from {from}"));
     }
     if let Some(stored) = &channel.stored {
         let when = match stored.at_connect {
-            true => "at connect, and by",
-            false => "by",
+            true => "on connect and on",
+            false => "on",
         };
         let (field, from) = (&stored.field, of(&stored.collection, &stored.filter));
         lines.push(format!(
-            "  {when} subscribe:{name} without values: those in {field} of {from}"
+            "  stored list: {field} from {from}, subscribed {when} subscribe:{name} without values"
         ));
     }
     lines
@@ -376,7 +375,7 @@ fn recovery(config: &Config) -> String {
         return "off".to_owned();
     }
     format!(
-        "clients may be away for {}; {} events per room, {} in all",
+        "clients can recover within {}; {} events per room, {} in total",
         format_duration(recovery.window),
         recovery.entries_per_room,
         format_bytes(recovery.memory)
@@ -390,11 +389,11 @@ fn admin_ui(config: &Config) -> String {
     }
     let shows = match admin_ui.mode {
         AdminUiMode::Development => "clients, rooms and events",
-        AdminUiMode::Production => "figures",
+        AdminUiMode::Production => "statistics",
     };
     let acts = match admin_ui.read_only {
-        true => "; nothing can be done by it",
-        false => ", and acts on sockets",
+        true => "; read-only",
+        false => ", and can control sockets",
     };
     let (namespace, username) = (&admin_ui.namespace, &admin_ui.username);
     format!("on {namespace} for {username} (password hash ***): shows {shows}{acts}")
@@ -402,7 +401,7 @@ fn admin_ui(config: &Config) -> String {
 
 fn drain(config: &Config) -> String {
     format!(
-        "on SIGTERM clients move within {}, exit within {}",
+        "on SIGTERM, disconnects clients over {} and exits within {}",
         format_duration(config.drain.spread),
         format_duration(config.drain.deadline)
     )
@@ -421,7 +420,7 @@ fn log(config: &Config) -> String {
 
 fn format_limit(limit: impl TryInto<u64>) -> String {
     match limit.try_into() {
-        Ok(0) => "any number of".to_owned(),
+        Ok(0) => "unlimited".to_owned(),
         Ok(limit) => limit.to_string(),
         Err(_) => "very many".to_owned(),
     }
@@ -459,16 +458,16 @@ mod tests {
             &Config::default(),
             &[
                 "public       http://0.0.0.0:8080/socket.io/ for Socket.IO clients\n",
-                "accepts keys made by `tidings key`\n",
-                "signed with a secret of this node's own); a login lasts 24h\n",
-                "pages of the same host; forwarding headers are ignored\n",
+                "accepts keys created with `tidings key`\n",
+                "signed with a generated secret); sessions last 24h\n",
+                "same-host pages may connect; forwarding headers are ignored\n",
                 "limits       100 events a minute per user\n",
-                "disconnected after 300 refused events within a minute\n",
+                "disconnected after 300 rejected events within a minute\n",
                 "over polling and WebSocket; closed after 10s without a CONNECT\n",
                 "subscribe:watchlist {symbol}     joins quote:{symbol}: conflated, one value every \
                  250ms\n",
-                "clients may be away for 120s; 1000 events per room, 64MiB in all\n",
-                "on SIGTERM clients move within 5s, exit within 25s\n",
+                "clients can recover within 120s; 1000 events per room, 64MiB in total\n",
+                "on SIGTERM, disconnects clients over 5s and exits within 25s\n",
                 "\nWARNING      listen.public",
             ],
         );
@@ -482,10 +481,10 @@ mod tests {
         assert_summary_contains(
             &config,
             &[
-                "  is answered with the first document of portfolios with userId={user}\n",
-                "  is answered with up to 50 documents of trades with userId={user}\n",
-                "  by subscribe:watchlist without values: those in symbols of watchlists with",
-                "stream s: insert, update of c becomes e in r:{userId}\n",
+                "  snapshot: the first document from portfolios where userId={user}\n",
+                "  snapshot: up to 50 documents from trades where userId={user}\n",
+                "  stored list: symbols from watchlists where",
+                "stream s: insert, update on c emits e to r:{userId}\n",
             ],
         );
     }
@@ -505,15 +504,15 @@ mod tests {
         assert_summary_contains(
             &config,
             &[
-                "any number of events a minute per user",
-                "any number of connections on this node",
+                "unlimited events a minute per user",
+                "unlimited connections on this node",
                 "recovery     off",
                 "over WebSocket;",
-                "clients      anyone may connect, as any user",
-                "channels     none: clients can subscribe to nothing",
+                "clients      no authentication: anyone may connect as any user",
+                "channels     none: clients cannot subscribe to anything",
             ],
         );
-        assert!(!describe(&config).contains("refused events"));
+        assert!(!describe(&config).contains("rejected events"));
     }
 
     #[test]
@@ -538,9 +537,9 @@ mod tests {
                 "https://0.0.0.0:8080/socket.io/",
                 "certificate /etc/tidings/cert.pem, key key.pem",
                 "https://10.0.0.1:8081 for the HTTP API",
-                "and the one that was configured (***)",
+                "and the configured key (***)",
                 "signed with the first of 2 secrets (***)",
-                "forwarding headers are believed from 10.0.0.0/8",
+                "forwarding headers are trusted from 10.0.0.0/8",
             ],
         );
         assert!(!describe(&config).contains("of all") && !describe(&config).contains("of keys"));

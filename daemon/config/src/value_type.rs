@@ -167,18 +167,20 @@ pub(super) const LOG_LEVEL: ValueType<String> = such!(
 );
 
 pub(super) const OPTIONAL_NAME: ValueType<String> = ValueType::text(
-    "1 to 255 visible characters, or \"\" for none",
+    "1 to 255 printable ASCII characters without spaces, or \"\" for none",
     |raw| match raw.text() {
         Some("") => Ok(String::new()),
         _ => parse_name(raw),
     },
 );
 
-pub(super) const NAME: ValueType<String> =
-    ValueType::text("1 to 255 visible characters", parse_name);
+pub(super) const NAME: ValueType<String> = ValueType::text(
+    "1 to 255 printable ASCII characters without spaces",
+    parse_name,
+);
 
 pub(super) const DIR: ValueType<PathBuf> = ValueType {
-    allowed: "a folder's path",
+    allowed: "a directory path",
     read: |raw| {
         raw.text()
             .filter(|text| !text.is_empty())
@@ -195,13 +197,13 @@ pub(super) const FILE: ValueType<PathBuf> = ValueType {
 };
 
 pub(super) const OPTIONAL_DIR: ValueType<Option<PathBuf>> = ValueType {
-    allowed: "a folder's path, or \"\" for none",
+    allowed: "a directory path, or \"\" for none",
     read: optional_path,
     show: show_optional_path,
 };
 
 pub(super) const OPTIONAL_FILE: ValueType<Option<PathBuf>> = ValueType {
-    allowed: "a file's path, or \"\" for none",
+    allowed: "a file path, or \"\" for none",
     read: optional_path,
     show: show_optional_path,
 };
@@ -209,7 +211,9 @@ pub(super) const OPTIONAL_FILE: ValueType<Option<PathBuf>> = ValueType {
 fn optional_path(raw: RawSetting<'_>) -> Result<Option<PathBuf>, InvalidValue> {
     let text = raw.text().or_invalid()?;
     if text.contains("-----BEGIN") {
-        return Err(InvalidValue(Some("not the file's text".to_owned())));
+        return Err(InvalidValue(Some(
+            "expected a path, not the file's contents".to_owned(),
+        )));
     }
     Ok((!text.is_empty()).then(|| PathBuf::from(text)))
 }
@@ -220,7 +224,8 @@ fn show_optional_path(path: &Option<PathBuf>) -> Value {
 }
 
 pub(super) const CLUSTER_KEY: ValueType<Option<KeySource>> = optional!(
-    "a key file's path, its text, a secret of 32 or more letters and digits, or \"\" for none",
+    "a key file path, the file's contents, a secret of 32 or more letters and digits, or \"\" for \
+     none",
     |text| Ok(KeySource::new(text))
 );
 
@@ -340,7 +345,7 @@ fn unless_empty<T>(
 fn parse_name(raw: RawSetting<'_>) -> Result<String, InvalidValue> {
     let bad_char = |text: &str| text.chars().find(|c| !c.is_ascii_graphic());
     let bad_char = raw.text().and_then(bad_char);
-    let reason = bad_char.map(|c| format!("{c:?} is a space or beyond ASCII"));
+    let reason = bad_char.map(|c| format!("{c:?} is not allowed"));
     printable_ascii(raw).ok_or(InvalidValue(reason))
 }
 

@@ -16,27 +16,27 @@ impl Config {
         };
         warn(
             exposed && self.auth.mode == AuthMode::None,
-            "auth.mode is \"none\" and listen.public is reachable from other machines: anyone \
-             can be any user",
+            "auth.mode is \"none\" and listen.public is reachable from other machines: anyone can \
+             connect as any user",
         );
         warn(
             exposed && !self.uses_tls() && self.http.trusted_proxies.is_empty(),
-            "listen.public speaks plain HTTP to other machines: set [tls] or [acme], or put a proxy with \
-             TLS in front and name it in http.trusted_proxies",
+            "listen.public serves plain HTTP to other machines: configure [tls] or [acme], or put \
+             a TLS proxy in front and list it in http.trusted_proxies",
         );
         warn(
             !is_loopback(self.listen.private) && !self.private_uses_tls(),
-            "listen.private is reachable from other machines without TLS: API keys travel in \
-             the clear",
+            "listen.private is reachable from other machines without TLS: API keys are sent \
+             unencrypted",
         );
         warn(
             self.listen.redis.is_some_and(|redis| !is_loopback(redis)),
-            "listen.redis is reachable from other machines, and speaks no TLS: API keys travel in the \
-             clear",
+            "listen.redis is reachable from other machines and does not support TLS: API keys are \
+             sent unencrypted",
         );
         warn(
             self.http.origins.contains(&Origin::Any),
-            "http.origins has \"*\": any web page can connect with its visitor's cookie",
+            "http.origins contains \"*\": any web page can connect with its visitor's cookie",
         );
         warn(
             self.http
@@ -47,12 +47,12 @@ impl Config {
         );
         warn(
             self.recovery.window.is_zero() && self.has_class(Class::Recoverable),
-            "recovery.window is 0: recoverable channels keep nothing for clients that come back",
+            "recovery.window is 0: clients of recoverable channels cannot recover missed events",
         );
         warn(
             self.admin_ui.enabled && self.admin_ui.mode == AdminUiMode::Development,
-            "admin_ui.mode is \"development\": whoever logs in there sees what clients send and \
-             are sent",
+            "admin_ui.mode is \"development\": anyone who logs in to the Admin UI can see all \
+             event payloads",
         );
         warnings.extend(super::hooks::warnings(self));
         warnings
@@ -106,7 +106,7 @@ mod tests {
         for (change, part) in [
             (
                 (|c| c.listen.public = address("0.0.0.0:8080")) as fn(&mut Config),
-                "listen.public speaks plain HTTP",
+                "listen.public serves plain HTTP",
             ),
             (
                 |c| c.listen.private = address("10.0.0.1:8081"),
@@ -114,7 +114,7 @@ mod tests {
             ),
             (
                 |c| c.http.origins = vec![Origin::Any],
-                "http.origins has \"*\"",
+                "http.origins contains \"*\"",
             ),
             (
                 |c| c.http.trusted_proxies = vec!["0.0.0.0/0".parse().unwrap()],
@@ -136,7 +136,7 @@ mod tests {
         };
         assert_eq!(public.warnings(), [""; 0]);
         public.auth.mode = AuthMode::None;
-        assert!(public.warnings()[0].contains("anyone can be any user"));
+        assert!(public.warnings()[0].contains("anyone can connect as any user"));
     }
 
     #[test]

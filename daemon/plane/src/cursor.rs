@@ -54,7 +54,7 @@ pub enum CursorError {
     #[error("the offset has {0} bytes, at most {MAX_ENCODED_LEN} are allowed")]
     TooLong(usize),
     /// The input is not something that `encode` produces.
-    #[error("the offset is not one that this service gave out")]
+    #[error("the offset was not issued by this service")]
     Malformed,
 }
 

@@ -360,7 +360,7 @@ pub fn inline_attachments(
     };
     let args = args.map(|arg| {
         let text = socket::replace_placeholders(arg.get(), attachments, &mut encode_attachment);
-        RawValue::from_string(text).expect("it is put together from JSON")
+        RawValue::from_string(text).expect("replacing placeholders keeps the JSON valid")
     });
     args.collect()
 }

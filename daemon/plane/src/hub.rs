@@ -71,7 +71,7 @@ pub enum EmitError {
     #[error("{0}")]
     TooLong(String),
     /// The commit to the log failed. Other rooms of the same emit may have received the event.
-    #[error("the event could not be kept: {0}")]
+    #[error("failed to commit the event to the history: {0}")]
     History(String),
     /// The node is shutting down.
     #[error("this node is shutting down")]

@@ -75,11 +75,11 @@ enum CloseReason {
     ServerLeft,
     #[error("the connection ended")]
     Closed,
-    #[error("the backend was silent for {} s", IDLE_TIMEOUT.as_secs())]
+    #[error("the server sent nothing for {} s", IDLE_TIMEOUT.as_secs())]
     TimedOut,
     #[error("{0}")]
     ProtocolError(String),
-    #[error("the key does not allow it any more")]
+    #[error("the API key no longer allows linking")]
     KeyRevoked,
     #[error("this node is shutting down")]
     Draining,
@@ -182,7 +182,7 @@ impl Link {
         let (ready, rest) = match handshake {
             Ok(handshake) => handshake,
             Err(reason) => {
-                tracing::warn!(why = %reason, "a backend was not linked");
+                tracing::warn!(why = %reason, "link handshake failed");
                 let _ = timeout(
                     HANDSHAKE_TIMEOUT,
                     out.send(Message::Close(reason.close_frame())),
@@ -194,7 +194,7 @@ impl Link {
         tracing::info!(
             backend = &*ready.name,
             id = &*ready.id,
-            "a backend is linked"
+            "linked server connected"
         );
         let accepts_clients = ready.accepts_clients;
         let server = local.linked_servers.register(server_info(ready));
@@ -351,11 +351,11 @@ fn unregister(local: &LocalNode, relay: &Relay, server: &Arc<LinkedServer>, reas
                 backend = &*info.name,
                 id = &*info.id,
                 clients,
-                "a backend has left"
+                "linked server disconnected"
             );
         }
         _ => {
-            tracing::warn!(backend = &*info.name, id = &*info.id, clients, why = %reason, "a backend is lost");
+            tracing::warn!(backend = &*info.name, id = &*info.id, clients, why = %reason, "linked server lost");
         }
     }
     local.linked_servers.mark_lost(server);

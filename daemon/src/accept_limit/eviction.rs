@@ -89,7 +89,7 @@ mod tests {
         let (one, mut two) = (connections.register(start), connections.register(start));
         let mut three = connections.register(start + MIN_IDLE_BEFORE_EVICTION);
         drop(one);
-        assert!(!connections.evict_oldest(start), "they have only come");
+        assert!(!connections.evict_oldest(start), "too recent to evict");
         assert!(
             connections.evict_oldest(start + MIN_IDLE_BEFORE_EVICTION)
                 && !connections.evict_oldest(start + MIN_IDLE_BEFORE_EVICTION)

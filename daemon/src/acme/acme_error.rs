@@ -17,42 +17,42 @@ pub(super) enum AcmeError {
     #[error(transparent)]
     Ca(#[from] instant_acme::Error),
     /// The CA could not validate the challenge.
-    #[error("the CA could not see that {domain} leads here: {reason}")]
+    #[error("the CA failed to validate {domain}: {reason}")]
     ValidationFailed {
         domain: String,
         /// The CA's explanation.
         reason: String,
     },
     /// The CA does not offer the TLS-ALPN-01 challenge for this domain.
-    #[error("the CA offers no TLS-ALPN-01 for {0}")]
+    #[error("the CA offers no TLS-ALPN-01 challenge for {0}")]
     NoChallenge(String),
     /// The order has become invalid.
-    #[error("the CA has ended the order: {0}")]
+    #[error("the CA marked the order invalid: {0}")]
     OrderInvalid(String),
     /// The CA does not know the order.
-    #[error("the CA knows nothing of the order that was under way: {0}")]
+    #[error("the CA does not know the pending order: {0}")]
     OrderNotFound(instant_acme::Error),
     /// The issued certificate cannot be served.
-    #[error("the CA's certificate cannot be used: {0}")]
+    #[error("the issued certificate cannot be used: {0}")]
     BadCertificate(#[from] CertificateError),
     /// The issued certificate does not cover all domains.
-    #[error("the CA's certificate is not for all of the domains")]
+    #[error("the issued certificate does not cover all configured domains")]
     DomainMismatch,
     /// Generating a key or a challenge certificate failed.
-    #[error("a key could not be made: {0}")]
+    #[error("failed to generate a key: {0}")]
     KeyGeneration(#[from] rcgen::Error),
     /// Building the TLS configuration failed.
-    #[error("TLS cannot be set up: {0}")]
+    #[error("failed to set up TLS: {0}")]
     Tls(#[from] rustls::Error),
     /// The CA certificates in `acme.ca` cannot be loaded.
     #[error("acme.ca cannot be used: {0}")]
     CaCerts(String),
     /// Reading or writing the ACME state failed.
-    #[error("the data folder: {0}")]
+    #[error("failed to access ACME state in the data directory: {0}")]
     Disk(#[from] io::Error),
     /// The retry state cannot be persisted. No order is placed then, because restarts would bypass
     /// the backoff.
-    #[error("the CA is not asked: attempts cannot be counted: {0}")]
+    #[error("not ordering a certificate, because the retry state cannot be persisted: {0}")]
     PersistRetryState(io::Error),
 }
 
@@ -165,7 +165,7 @@ fn problem_type(problem: &Problem) -> &str {
 
 /// The CA is unreachable or did not respond in time.
 #[derive(Debug, thiserror::Error)]
-#[error("the CA at {host}: {reason}")]
+#[error("request to the CA at {host} failed: {reason}")]
 pub(super) struct TransportError {
     pub(super) host: String,
     pub(super) reason: Box<dyn Error + Send + Sync>,
@@ -188,8 +188,8 @@ pub(super) struct ErrorResponse {
 impl ErrorResponse {
     fn describe(&self) -> String {
         let reason = match &self.problem {
-            Some(problem) => format!("says no: {problem}"),
-            None => format!("answers {}", self.status),
+            Some(problem) => format!("rejected the request: {problem}"),
+            None => format!("responded with {}", self.status),
         };
         match &self.instance_url {
             Some(instance_url) => format!("{reason}; see {instance_url}"),
@@ -228,13 +228,13 @@ mod tests {
         assert!(
             limited
                 .to_string()
-                .starts_with("the CA at ca.example says no")
+                .starts_with("the CA at ca.example rejected the request")
         );
         let busy = ca_error(503, None, None);
         assert!(busy.is_transient() && !busy.invalidates_order());
         assert_eq!(
             busy.to_string(),
-            "the CA at ca.example answers 503 Service Unavailable"
+            "the CA at ca.example responded with 503 Service Unavailable"
         );
         assert_eq!(busy.retry_after_secs(), 0);
         assert!(!ca_error(403, None, None).is_transient());

@@ -20,13 +20,13 @@ pub(super) struct Certificate {
 /// Error from loading a certificate.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CertificateError {
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the file: {0}")]
     Read(#[from] io::Error),
-    #[error("it is not PEM: {0}")]
+    #[error("invalid PEM: {0}")]
     Pem(#[from] tidings_base::pem::PemError),
-    #[error("chain and key do not go together: {0}")]
+    #[error("the private key does not match the certificate: {0}")]
     KeyMismatch(#[from] rustls::Error),
-    #[error("it is no certificate")]
+    #[error("missing or malformed certificate")]
     Malformed,
 }
 

@@ -94,7 +94,7 @@ impl HttpClient for HttpsClient {
             let response =
                 tokio::time::timeout(REQUEST_TIMEOUT, send_request(&https.tls, request)).await;
             let response = response
-                .unwrap_or_else(|_| Err(format!("no answer in {REQUEST_TIMEOUT:?}").into()));
+                .unwrap_or_else(|_| Err(format!("no response within {REQUEST_TIMEOUT:?}").into()));
             let response = match response {
                 Ok(response) => response,
                 Err(reason) => {
@@ -188,9 +188,9 @@ async fn send_request(
     request: Request<BodyWrapper<Bytes>>,
 ) -> Result<Response<Bytes>, BoxError> {
     let (mut head, body) = request.into_parts();
-    let authority = head.uri.authority().cloned().ok_or("it has no address")?;
+    let authority = head.uri.authority().cloned().ok_or("the URL has no host")?;
     if head.uri.scheme_str() != Some("https") {
-        return Err("it names an address without TLS".into());
+        return Err("the URL does not use HTTPS".into());
     }
     // IPv6 addresses are enclosed in brackets.
     let host = authority.host().trim_matches(['[', ']']).to_owned();

@@ -19,7 +19,7 @@ impl fmt::Display for PendingOrder {
         let ordered_at = u64::try_from(self.ordered_at).unwrap_or_default();
         let action = match self.is_validated {
             true => "to issue the certificate",
-            false => "to see that the domains lead here, for the certificate",
+            false => "to validate the domains for the certificate",
         };
         let ordered_at = rfc3339(ordered_at.saturating_mul(1000));
         write!(f, "the CA {action} ordered at {ordered_at}")
@@ -53,7 +53,7 @@ pub(crate) struct AcmeStatus {
 impl Metrics {
     /// Initializes the status from the previous run's state.
     pub(super) fn new(retry: RetryState, order: Option<&StoredOrder>) -> Self {
-        let last_error = (retry.failures > 0).then(|| "failed before the last start".to_owned());
+        let last_error = (retry.failures > 0).then(|| "failed before the last restart".to_owned());
         Self(Mutex::new(AcmeStatus {
             consecutive_failures: retry.failures,
             next_attempt_at: retry.next_attempt_at,

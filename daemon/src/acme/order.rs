@@ -43,7 +43,7 @@ pub(super) async fn create(
         Err(error) if !error.is_problem("accountDoesNotExist") => return Err(error),
         forgotten => {
             if forgotten.is_err() {
-                tracing::warn!("the CA has forgotten this node's account; another one is made");
+                tracing::warn!("the CA no longer knows this node's account; creating a new one");
             }
             let account = account::create(settings, store, &https).await?;
             new_order(&account, settings, store).await?
@@ -85,7 +85,7 @@ async fn new_order(
             // The certificate was already replaced, belongs to another account, or the CA lacks ARI
             // support.
             Err(error) if error.may_be_caused_by_replaces() => {
-                tracing::debug!(%error, "the order names no certificate that it replaces");
+                tracing::debug!(%error, "order with `replaces` failed; retrying without it");
             }
             ordered => return ordered,
         }
@@ -126,7 +126,7 @@ pub(super) async fn poll(
             || delay.is_none_or(|delay| delay >= SLOW_WAIT_THRESHOLD);
         if metrics.record_pending_order(pending, is_slow) {
             let url = &poller.stored.url;
-            tracing::info!(url, "no certificate yet: the node waits for {pending}");
+            tracing::info!(url, "no certificate yet: waiting for {pending}");
         }
         match (delay, transient_error) {
             (Some(delay), _) => sleep(delay).await,
@@ -215,7 +215,8 @@ impl OrderPoller<'_> {
             return Ok(order);
         }
         let account = account::load(self.settings, self.store, &self.https).await?;
-        let gone = || AcmeError::OrderNotFound(instant_acme::Error::Str("its account"));
+        let gone =
+            || AcmeError::OrderNotFound(instant_acme::Error::Str("the stored account is missing"));
         let account = account.ok_or_else(gone)?;
         let order = account.order(self.stored.url.clone()).await;
         order.map_err(AcmeError::from_order_lookup)
@@ -285,7 +286,7 @@ impl OrderPoller<'_> {
         });
         if let Err(error) = saved.await {
             // Serve it anyway: CAs strictly limit duplicate certificates.
-            tracing::error!(%error, "the certificate is not kept; a restart fetches it again");
+            tracing::error!(%error, "failed to store the certificate; it will be fetched again after a restart");
         }
         Ok(certificate)
     }
@@ -310,5 +311,5 @@ async fn failure_reason(order: &mut Order) -> AcmeError {
             };
         }
     }
-    AcmeError::OrderInvalid(error.unwrap_or_else(|| "it does not say why".to_owned()))
+    AcmeError::OrderInvalid(error.unwrap_or_else(|| "no reason given".to_owned()))
 }

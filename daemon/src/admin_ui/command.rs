@@ -54,7 +54,7 @@ impl AdminCommand {
         match self {
             AdminCommand::Emit(request) => {
                 let (namespace, rooms) = (&request.namespace, &request.rooms);
-                format!("emit to {rooms:?} of {namespace}")
+                format!("emit to {rooms:?} in {namespace}")
             }
             AdminCommand::SocketAction(target, act) => {
                 let namespace = target.namespace.as_deref().unwrap_or_default();
@@ -159,7 +159,7 @@ mod tests {
         let Some(AdminCommand::Emit(request)) =
             parse_command(r#"["emit","/","r","e",1.50,{"a":[ ]}]"#)
         else {
-            panic!("no emit");
+            panic!("expected an emit");
         };
         assert_eq!(
             (&*request.event.name, &request.rooms[..]),
@@ -168,7 +168,7 @@ mod tests {
         let args: Vec<&str> = request.event.args.iter().map(|arg| arg.get()).collect();
         assert_eq!(args, ["1.50", r#"{"a":[ ]}"#]);
         let Some(AdminCommand::Emit(request)) = parse_command(r#"["emit","/",null,"e"]"#) else {
-            panic!("no emit");
+            panic!("expected an emit");
         };
         assert!(request.rooms.is_empty() && request.event.args.is_empty());
     }

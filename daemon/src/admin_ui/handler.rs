@@ -90,14 +90,14 @@ impl AdminUiHandler {
     fn handle_command(&self, context: &mut SocketContext<'_>, event: &ClientEvent<'_>) {
         let (ip, session) = (context.socket.handshake.ip, context.socket.session);
         let Some(admin_command) = AdminCommand::parse(event) else {
-            return tracing::debug!(%ip, "the admin UI sent what is not known");
+            return tracing::debug!(%ip, "ignoring an unknown or malformed admin UI command");
         };
         let operator = self.login.operator_name(session.map(|session| &**session));
         if self.read_only {
             let refused = admin_command.describe();
-            return tracing::warn!(%ip, %operator, refused, "the admin UI is read-only");
+            return tracing::warn!(%ip, %operator, refused, "rejected a command because the admin UI is read-only");
         }
-        tracing::info!(%ip, %operator, act = admin_command.describe(), "asked for by the admin UI");
+        tracing::info!(%ip, %operator, act = admin_command.describe(), "executing an admin UI command");
         match admin_command {
             AdminCommand::Emit(request) => context.push_effect(Effect::Broadcast(request)),
             AdminCommand::SocketAction(target, act) => {

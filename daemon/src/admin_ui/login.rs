@@ -160,7 +160,7 @@ impl OperatorAuth {
                 ))
             }
             Ok(None) => {
-                tracing::warn!(%ip, "a wrong name or password for the admin UI");
+                tracing::warn!(%ip, "admin UI login failed: wrong name or password");
                 Err(invalid_credentials())
             }
             Err(PasswordError::Busy) => {
@@ -168,7 +168,7 @@ impl OperatorAuth {
                 Err(ConnectError::Transient(Reason::Unavailable))
             }
             Err(error) => {
-                tracing::error!(%error, "the admin UI's password cannot be checked");
+                tracing::error!(%error, "failed to verify the admin UI password");
                 Err(invalid_credentials())
             }
         }

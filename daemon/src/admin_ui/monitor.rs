@@ -351,7 +351,7 @@ impl MonitorTask {
             local: false,
         };
         if let Err(error) = self.local.hub.publish(&self.local, request).await.map(drop) {
-            tracing::debug!(%error, "the admin UI could not be told");
+            tracing::debug!(%error, "failed to emit to the admin UI");
         }
     }
 }

@@ -72,13 +72,13 @@ pub enum AccountError {
     #[error("there is no such {0}")]
     NotFound(&'static str),
     /// The entry already exists.
-    #[error("there is such a {0} already")]
+    #[error("{0} already exists")]
     Conflict(&'static str),
     /// The name or the password is wrong. Deliberately does not say which.
     #[error("wrong user name or password")]
     WrongCredentials,
     /// Too many operations are in progress. The caller may retry.
-    #[error("too many requests are being worked on, try again")]
+    #[error("too many requests in progress, try again")]
     Busy,
     /// Hashing or verifying a password failed.
     #[error("cannot check passwords: {0}")]

@@ -100,7 +100,7 @@ impl Admins {
             ..admin
         };
         self.0.store.put_admin(admin, now_ms()).await?;
-        tracing::info!(target: "tidings::audit", admin = ?name, "an admin has another password");
+        tracing::info!(target: "tidings::audit", admin = ?name, "an admin's password was changed");
         let ended = self.invalidate(name);
         self.replicate(name).await;
         Ok(ended)

@@ -136,7 +136,7 @@ impl Channels {
         };
         let seconds = refused.retry_after.seconds();
         if refused.is_abuse {
-            let message = "disconnected: events went on long after the limit was reached";
+            let message = "disconnected for repeatedly exceeding the event rate limit";
             let failure = EventError {
                 retry_after: Some(seconds),
                 ..EventError::new("rate_limited", message)
@@ -340,7 +340,7 @@ fn connect_error(error: AuthError, client: &Handshake) -> ConnectError {
             }
         }
         AuthError::Unavailable(error) => {
-            tracing::warn!(%error, "a session could not be checked");
+            tracing::warn!(%error, "failed to look up a session");
             ConnectError::Transient(Reason::Unavailable)
         }
     }

@@ -268,7 +268,7 @@ impl Inner {
             None => self.store.forget_mongo_session(document).await,
         };
         if let Err(error) = stored {
-            tracing::warn!(%error, "what was read of a session could not be kept");
+            tracing::warn!(%error, "failed to cache a MongoDB session in the store");
         }
         Ok(row)
     }

@@ -46,7 +46,7 @@ pub(crate) enum AdminError {
     #[error("{0}")]
     Settings(String),
     /// Starting the async runtime failed.
-    #[error("cannot start: {0}")]
+    #[error("cannot start the async runtime: {0}")]
     Runtime(#[source] std::io::Error),
 }
 
@@ -144,7 +144,7 @@ pub(super) fn run_session_command(command: Session) -> Result<String, CliError> 
         ),
         Session::Revoke { id, target } => {
             perform_and_format(&target, AdminCall::RevokeSession { id }, |response| {
-                format!("ended the session{}\n", unreachable_nodes_note(response))
+                format!("revoked the session{}\n", unreachable_nodes_note(response))
             })
         }
     }
@@ -165,7 +165,7 @@ pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
             perform_and_format(&target, AdminCall::CreateKey { name, scopes }, |response| {
                 let key = key_value_lines(&["id", "key"].map(|name| (name, field(response, name))));
                 let note = legacy_peers_note(response, "keys");
-                format!("{key}Keep the key now: it cannot be shown again.\n{note}")
+                format!("{key}Save the key now: it cannot be shown again.\n{note}")
             })
         }
         Key::List(target) => perform_and_format(&target, AdminCall::ListKeys, |response| {
@@ -177,7 +177,7 @@ pub(super) fn run_key_command(command: Key) -> Result<String, CliError> {
         }),
         Key::Revoke { id, target } => {
             perform_and_format(&target, AdminCall::RevokeKey { id }, |_| {
-                "ended the key\n".to_owned()
+                "revoked the key\n".to_owned()
             })
         }
     }
@@ -228,7 +228,7 @@ pub(super) async fn fetch_detailed_health(socket: &Path) -> Result<Option<Value>
         Ok(Err(error)) => Err(error),
         Err(_) => Err(ClientError::NoResponse {
             socket: socket.to_owned(),
-            reason: format!("no answer within {HEALTH_TIMEOUT:?}"),
+            reason: format!("timed out after {HEALTH_TIMEOUT:?}"),
         }),
     }
 }
@@ -416,7 +416,10 @@ fn format_revocation(action: &str, response: &Value, kind: AccountKind) -> Strin
 fn legacy_peers_note(response: &Value, noun: &str) -> String {
     match response[THIS_NODE_ONLY_FIELD] == true {
         true => {
-            format!("Not on all nodes: those of an earlier release have {noun} of their own.\n")
+            format!(
+                "Not applied on all nodes: nodes that run an older release keep their own \
+                 {noun}.\n"
+            )
         }
         false => String::new(),
     }
@@ -426,7 +429,9 @@ fn legacy_peers_note(response: &Value, noun: &str) -> String {
 fn unreachable_nodes_note(response: &Value) -> String {
     match cell(&response["unreachable"]) {
         nodes if nodes.is_empty() => nodes,
-        nodes => format!("; no answer from {nodes}, where they end once it is reached"),
+        nodes => format!(
+            "; no response from {nodes}, where the revocation takes effect once they are reachable"
+        ),
     }
 }
 

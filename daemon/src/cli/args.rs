@@ -7,40 +7,39 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::app::keys::Scope;
 
-const AFTER_HELP: &str = "\
-Where to begin:
-  tidings demo                              see it work: a page with live quotes, nothing to set up
-  tidings config > tidings.toml             write down every setting with its default and reason
-  tidings check --config tidings.toml       say what a node would do with these settings
+const AFTER_HELP: &str = "Getting started:
+  tidings demo                              run a demo page with live quotes; needs no setup
+  tidings config > tidings.toml             write a documented configuration file
+  tidings check --config tidings.toml       validate and summarize the configuration
   tidings serve --config tidings.toml       run a node until SIGTERM
-  tidings reload                            have it read its settings anew
+  tidings reload                            reload the running node's configuration
 
-Let someone in:
-  tidings user add alice                    a user who logs in with a password
-  tidings session create alice --ttl 8h     a session for a user whom your own backend knows
-  tidings key create shop --scope emit      a key with which a backend may emit events
-  tidings admin add root                    somebody who may use the admin page
+Granting access:
+  tidings user add alice                    add a user who logs in with a password
+  tidings session create alice --ttl 8h     create a session for a user of your application
+  tidings key create shop --scope emit      create an API key for emitting events
+  tidings admin add root                    add an account for the admin page
 
-Then, with the key:
+Emitting an event with an API key:
   curl -H 'Authorization: Bearer KEY' -d '{\"user\":\"alice\",\"event\":\"hello\",\"data\":1}' \\
        http://127.0.0.1:8081/api/v1/emit
 
-Let several nodes behave as one:
-  tidings cluster key cluster.key           the key that all of them share
-  tidings cluster status                    the nodes, as the one here sees them
-  tidings cluster slots                     who holds the recoverable rooms
+Clustering:
+  tidings cluster key cluster.key           create the key that all nodes share
+  tidings cluster status                    list the nodes, as seen from this one
+  tidings cluster slots                     show which nodes own the recoverable rooms
 
-When something is wrong:
-  tidings doctor                            look at the node, its machine and all that it needs
+Troubleshooting:
+  tidings doctor                            check the node, its host and its dependencies
 
-Keep what the node has:
-  tidings backup tidings.backup             users, keys, sessions and the rest, while it runs
-  tidings restore tidings.backup            into an empty data folder
+Backups:
+  tidings backup tidings.backup             save users, keys, sessions and more, even while running
+  tidings restore tidings.backup            restore into an empty data directory
 
-Settings come from the file, and from the environment, which comes first:
-TIDINGS_LISTEN__PUBLIC=127.0.0.1:9000 is `public` in [listen].
+Environment variables override the configuration file:
+TIDINGS_LISTEN__PUBLIC=127.0.0.1:9000 sets `public` in [listen].
 
-Exit codes: 0 done, 1 refused or failed, 64 wrong usage or configuration, 69 node unreachable.";
+Exit codes: 0 success, 1 rejected or failed, 64 invalid usage or configuration, 69 node unreachable.";
 
 /// A Socket.IO gateway that delivers live events to browsers and apps.
 #[derive(Debug, Parser)]
@@ -246,13 +245,13 @@ pub(super) struct Password {
 fn reword_for_admins(command: clap::Command) -> clap::Command {
     let about = match command.get_name() {
         "add" => {
-            let name = |name: clap::Arg| name.help("What the admin logs in as");
-            let about = "Let somebody use the admin page, on all nodes; the password is asked for";
+            let name = |name: clap::Arg| name.help("Login name");
+            let about = "Add an account for the admin page on all nodes; prompts for the password";
             return command.about(about).mut_arg("name", name);
         }
-        "passwd" => "Give an admin another password, and end the admin's sessions",
-        "list" => "List those who may use the admin page",
-        _ => "Remove an admin, and end the admin's sessions",
+        "passwd" => "Change an admin's password and revoke the admin's sessions",
+        "list" => "List all admins",
+        _ => "Remove an admin and revoke the admin's sessions",
     };
     command.about(about)
 }
@@ -333,7 +332,7 @@ mod tests {
             let cli =
                 Cli::try_parse_from(["tidings", "session", "revoke"].iter().chain(&arguments));
             let Command::Session(Session::Revoke { id, target }) = cli.unwrap().command else {
-                panic!("another command");
+                panic!("expected `session revoke`");
             };
             assert_eq!((id.as_str(), target.json), ("-EKtLz", true));
         }

@@ -38,7 +38,7 @@ pub(super) enum BackupCommandError {
     #[error("cannot write {}: {error}", file.display())]
     Write { file: PathBuf, error: io::Error },
     /// The destination exists and is not a backup.
-    #[error("{} exists and is no backup: it is not replaced", .0.display())]
+    #[error("{} exists and is not a backup; refusing to overwrite it", .0.display())]
     NotABackup(PathBuf),
     /// The backup is incomplete or corrupt.
     #[error("the backup {} cannot be used: {error}", file.display())]
@@ -52,8 +52,8 @@ pub(super) enum BackupCommandError {
     Restore { file: PathBuf, error: RestoreError },
     /// The data directory to restore into is not empty.
     #[error(
-        "{} is not empty: it has {entry:?}. Stop the node, move the folder away, and restore into \
-         an empty one",
+        "{} is not empty (it contains {entry:?}); stop the node, move the directory away and \
+         restore into an empty one",
         dir.display()
     )]
     NotEmpty {
@@ -145,7 +145,7 @@ pub(super) fn restore(command: &Restore) -> Result<String, CliError> {
             })?;
         let report = summary(file, &header, &contents);
         return Ok(admin::format_output(target, &report, |report| {
-            format!("{} is whole\n{}", file.display(), format_report(report))
+            format!("{} is intact\n{}", file.display(), format_report(report))
         }));
     }
     let node = admin::TargetNode::resolve(target)?;
@@ -253,25 +253,27 @@ fn format_report(report: &Value) -> String {
 
 /// Returns notes on the consequences of a restore that the operator may need to act on.
 fn post_restore_notes(report: &Value, in_cluster: bool) -> String {
-    let mut restore_notes = "The history of recoverable rooms begins anew: clients are told \
-                      `recovered: false` once.\n"
-        .to_owned();
+    let mut restore_notes =
+        "The history of recoverable rooms was reset: each client will see `recovered: false` \
+         once.\n"
+            .to_owned();
     if in_cluster {
-        restore_notes += "What follows holds only until the node meets another one, whose later changes \
-                   win.\n";
+        restore_notes += "The following applies only until the node joins the cluster, whose newer changes \
+             take precedence.\n";
     }
-    restore_notes += "Keys and users that were removed since are there again: see `tidings key list` and \
-               `tidings user list`.\n";
+    restore_notes += "Keys and users that were removed after the backup have been restored: check `tidings key \
+         list` and `tidings user list`.\n";
     restore_notes += match report["sessionsKept"] == true {
         true => {
-            "Sessions that were ended since are alive again: end them, or restore with \
-             --sessions drop.\n"
+            "Sessions that were revoked after the backup are valid again: revoke them, or restore \
+             with --sessions drop.\n"
         }
-        false => "Sessions were left out.\n",
+        false => "Sessions were not restored.\n",
     };
     if let (true, Some(id)) = (in_cluster, report["formerId"].as_str()) {
         restore_notes += &format!(
-            "To the other nodes this is a new node. They remove its former id {id} by themselves.\n"
+            "The cluster will treat this as a new node and remove its former id {id} \
+             automatically.\n"
         );
     }
     restore_notes

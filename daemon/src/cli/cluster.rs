@@ -35,8 +35,8 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
                 error,
             })?;
             Ok(format!(
-                "wrote {}\nCopy it to every node, readable by the daemon alone, and set \
-                 cluster.key: whoever has it is of the cluster.\n",
+                "wrote {}\nCopy it to every node, make it readable only by the daemon, and set \
+                 cluster.key. Anyone who has this key can join the cluster.\n",
                 file.display()
             ))
         }
@@ -52,9 +52,12 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
                 let id = response["forgotten"].as_str().unwrap_or_default();
                 match response["wasCounted"].as_bool() {
                     Some(false) => {
-                        format!("{id} was not counted; compare it with `tidings cluster slots`\n")
+                        format!(
+                            "{id} was not a quorum member; check the id with `tidings cluster \
+                             slots`\n"
+                        )
                     }
-                    _ => format!("{id} is not counted any more\n"),
+                    _ => format!("{id} was removed from the quorum\n"),
                 }
             })
         }
@@ -63,7 +66,7 @@ pub(super) fn run(command: Cluster) -> Result<String, CliError> {
 
 fn overwrite_hint(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AlreadyExists => "; a key that nodes may be using is never overwritten",
+        io::ErrorKind::AlreadyExists => "; refusing to overwrite a key that nodes may be using",
         _ => "",
     }
 }
@@ -101,9 +104,7 @@ fn format_slots(response: &Value) -> String {
         .as_f64()
         .unwrap_or_default();
     if under_replicated > 0.0 {
-        output += &format!(
-            "{under_replicated} slots of this node have fewer copies than there should be\n"
-        );
+        output += &format!("{under_replicated} slots of this node are under-replicated\n");
     }
     output
 }
@@ -113,7 +114,7 @@ fn format_status(response: &Value) -> String {
     let own = &response["node"];
     if response["clustered"] != true {
         let name = own["name"].as_str().unwrap_or_default();
-        return format!("{name} is alone: cluster.key is not set\n");
+        return format!("{name} is a standalone node: cluster.key is not set\n");
     }
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
@@ -145,8 +146,8 @@ fn format_status(response: &Value) -> String {
             (true, true) => peer["roundTripMs"]
                 .as_f64()
                 .map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms")),
-            (true, false) => "there only".to_owned(),
-            (false, true) => "back only".to_owned(),
+            (true, false) => "outbound only".to_owned(),
+            (false, true) => "inbound only".to_owned(),
             (false, false) => "none".to_owned(),
         };
         let link = match peer["relayedVia"].as_str() {

@@ -20,11 +20,11 @@ const CONNECTIONS_PER_MINUTE: u32 = 120;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DemoError {
     /// `--fresh` would delete the directory of a running demo.
-    #[error("a demo is running in {}; stop it first, or leave out --fresh", .0.display())]
+    #[error("a demo is running in {}; stop it first, or omit --fresh", .0.display())]
     Running(PathBuf),
     /// The path is not a directory of this user. Anyone can create it in the shared temporary
     /// directory.
-    #[error("{} is not a folder of yours; remove it, or set TMPDIR", .0.display())]
+    #[error("{} is not a directory that you own; remove it, or set TMPDIR", .0.display())]
     NotOwned(PathBuf),
     /// Creating, inspecting or emptying the directory failed.
     #[error("cannot {action} {}: {error}", dir.display())]
@@ -100,7 +100,7 @@ fn prepare_data_dir(node: &Node, fresh: bool) -> Result<(), DemoError> {
         DirBuilder::new()
             .mode(0o700)
             .create(dir)
-            .map_err(io("make"))?;
+            .map_err(io("create"))?;
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ fn exists_and_is_owned(dir: &Path) -> Result<bool, DemoError> {
         Ok(_) => Err(DemoError::NotOwned(dir.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(DemoError::Io {
-            action: "look at",
+            action: "inspect",
             dir: dir.to_owned(),
             error,
         }),

@@ -77,8 +77,8 @@ impl NodeProbe {
 /// Returns the finding for a check that was skipped because it is unknown whether a node is
 /// running.
 fn skipped(about: &'static str) -> Finding {
-    Finding::warning(about, "not looked at: whether a node runs is not known")
-        .with_advice("see what is said of the node")
+    Finding::warning(about, "skipped: cannot determine whether a node is running")
+        .with_advice("fix the node problem above first")
 }
 
 /// A check that may block on disk I/O.
@@ -124,8 +124,8 @@ pub(super) fn run(target: &Target) -> Result<(String, bool), CliError> {
 /// Returns the finding for an invalid configuration.
 fn invalid_settings(error: &admin::AdminError) -> Finding {
     Finding::problem("settings", error.to_string()).with_advice(
-        "mend them; secrets that systemd hands to the service alone (/etc/credstore) are not seen \
-         here: docs/operations.md, Running",
+        "fix the settings; note that secrets which systemd passes only to the service \
+         (/etc/credstore) are not visible here; see docs/operations.md, Running",
     )
 }
 
@@ -150,8 +150,8 @@ async fn run_checks(config: Config) -> Vec<Finding> {
         match tokio::time::timeout(DISK_TIMEOUT, task).await {
             Ok(Ok(found)) => findings.extend(found),
             _ => findings.push(
-                Finding::problem(about, format!("no answer within {DISK_TIMEOUT:?}"))
-                    .with_advice("a disk or a network folder hangs: see dmesg and mount"),
+                Finding::problem(about, format!("check timed out after {DISK_TIMEOUT:?}"))
+                    .with_advice("a disk or network file system is hanging; check dmesg and mount"),
             ),
         }
     }
@@ -171,20 +171,20 @@ async fn probe_node(socket: &Path) -> (NodeProbe, Finding) {
         Ok(Some(report)) => {
             let status = super::health::summary(&report);
             let finding = match report["status"].as_str().unwrap_or_default() {
-                "ok" => Finding::ok(TOPIC, "it runs and is well"),
+                "ok" => Finding::ok(TOPIC, "running and healthy"),
                 "degraded" => Finding::warning(
                     TOPIC,
-                    format!("it runs, and something that it needs fails ({status})"),
+                    format!("running, but a component is failing ({status})"),
                 )
-                .with_advice("see the findings below, and the log"),
-                _ => Finding::problem(TOPIC, format!("it runs and does not serve: {status}"))
-                    .with_advice("see the log; docs/operations.md, Health"),
+                .with_advice("see the findings below and the log"),
+                _ => Finding::problem(TOPIC, format!("running, but not serving: {status}"))
+                    .with_advice("see the log and docs/operations.md, Health"),
             };
             (NodeProbe::Responding(report), finding)
         }
         Ok(None) => {
             let dir = socket.parent().unwrap_or(socket);
-            let message = format!("none runs on {}", dir.display());
+            let message = format!("no node is running in {}", dir.display());
             (NodeProbe::NotRunning, Finding::ok(TOPIC, message))
         }
         Err(error) => {
@@ -202,10 +202,10 @@ fn classify_client_error(error: &ClientError) -> (NodeProbe, &'static str) {
     match error {
         ClientError::NoResponse { .. } => (
             NodeProbe::Unresponsive,
-            "it hangs, or has been stopped: see its log and what it does (top -H); systemctl restart \
-             tidings starts it anew, as systemd's watchdog does after 30 s",
+            "the node is hung or suspended; check its log and its threads (top -H), then run \
+             systemctl restart tidings; systemd's watchdog does that after 30 s",
         ),
-        ClientError::Rejected { .. } => (NodeProbe::Unresponsive, "see its log"),
+        ClientError::Rejected { .. } => (NodeProbe::Unresponsive, "see the node's log"),
         ClientError::Unreachable { error, .. }
             if error.kind() == io::ErrorKind::PermissionDenied =>
         {
@@ -213,7 +213,7 @@ fn classify_client_error(error: &ClientError) -> (NodeProbe, &'static str) {
         }
         ClientError::Unreachable { .. } | ClientError::NotRunning(_) => (
             NodeProbe::Unknown,
-            "node.data_dir must be a folder of the node's user",
+            "node.data_dir must be a directory owned by the node's user",
         ),
     }
 }

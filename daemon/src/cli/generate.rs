@@ -8,7 +8,7 @@ use super::args::{Cli, Generate};
 
 /// Error from writing man pages. Some of them may have been written.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write manual pages into {}: {error}", dir.display())]
+#[error("cannot write man pages to {}: {error}", dir.display())]
 pub(super) struct GenerateError {
     dir: PathBuf,
     error: io::Error,
@@ -67,7 +67,7 @@ mod tests {
             let text = std::fs::read_to_string(folder.path().join("man").join(&page));
             let text = text.unwrap_or_else(|error| panic!("{page}: {error}"));
             let first = about.split(['-', '\'', ',']).next().unwrap().trim();
-            assert!(text.contains(first), "{page} does not say {about:?}");
+            assert!(text.contains(first), "{page} does not contain {about:?}");
         }
     }
 

@@ -7,7 +7,7 @@ use crate::app::admin_rpc;
 
 /// The node reports that it is not serving. Holds its status and reasons.
 #[derive(Debug, thiserror::Error)]
-#[error("the node does not serve: {0}")]
+#[error("the node is not serving: {0}")]
 pub(super) struct UnhealthyError(String);
 
 /// Queries the node's health. Returns the output if the status is `ok` or `degraded`.

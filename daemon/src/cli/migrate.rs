@@ -34,13 +34,19 @@ pub(super) enum MigrateError {
     #[error("MongoDB: {0}")]
     Mongo(#[from] MongoError),
     /// A later version has already migrated the database.
-    #[error("the database is of version {0}; this program knows version {SCHEMA_VERSION} only")]
+    #[error(
+        "the database is at migration version {0}, but this program supports only version \
+         {SCHEMA_VERSION}"
+    )]
     TooNew(i64),
     /// Another migration holds the lease.
-    #[error("another has been migrating for {LEASE_WAIT_TIMEOUT:?}; try again when it is done")]
+    #[error(
+        "another migration has been running for {LEASE_WAIT_TIMEOUT:?}; try again when it has \
+         finished"
+    )]
     Busy,
     /// Starting the async runtime failed.
-    #[error("cannot start: {0}")]
+    #[error("cannot start the async runtime: {0}")]
     Runtime(#[from] std::io::Error),
 }
 
@@ -124,13 +130,13 @@ async fn ensure_indexes(
             .iter()
             .find(|it| it.satisfies(&required.index, required.equality_fields));
         let state = match found {
-            Some(found) => format!("there: {}", found.name),
-            None if dry_run => "would be made".to_owned(),
+            Some(found) => format!("exists: {}", found.name),
+            None if dry_run => "would be created".to_owned(),
             None => {
                 mongo
                     .create_index(&required.collection, &required.index)
                     .await?;
-                "made".to_owned()
+                "created".to_owned()
             }
         };
         let fields = format_index(&required.index);
@@ -160,7 +166,7 @@ async fn check_session_ttl_index(
         // Not fatal: only this check needs the privilege.
         Err(error @ MongoError::AccessDenied(_)) => {
             return Ok(Some(format!(
-                "whether {sessions} has an index by which sessions expire cannot be told: {error}"
+                "cannot check whether {sessions} has a TTL index: {error}"
             )));
         }
         existing => existing?,
@@ -171,9 +177,10 @@ async fn check_session_ttl_index(
     };
     Ok((!existing.iter().any(is_ttl_index)).then(|| {
         format!(
-            "WARNING: {sessions} has no index by which sessions expire. It is the application's to \
-             make: connect-mongo does by itself (autoRemove: \"native\"), or \
-             db.{sessions}.createIndex({{expires: 1}}, {{expireAfterSeconds: 0}})"
+            "WARNING: {sessions} has no TTL index, so expired sessions are never deleted. The \
+             application should create one: connect-mongo does so automatically (autoRemove: \
+             \"native\"), or run db.{sessions}.createIndex({{expires: 1}}, {{expireAfterSeconds: \
+             0}})"
         )
     }))
 }
@@ -263,7 +270,7 @@ impl MigrationLease {
                 Ok(true) => {}
                 Ok(false) => return MigrateError::Busy,
                 // The next renewal may succeed.
-                Err(error) => tracing::debug!(%error, "no beat"),
+                Err(error) => tracing::debug!(%error, "failed to renew the migration lease"),
             }
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn table<const N: usize>(heading: [&str; N], rows: &[[String; N]]) ->
     for row in [heading.map(str::to_owned)].iter().chain(&rows) {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(widths) {
-            write!(line, "{cell:width$}  ").expect("text can always be written to");
+            write!(line, "{cell:width$}  ").expect("writing to a String cannot fail");
         }
         text.push_str(line.trim_end());
         text.push('\n');

@@ -21,19 +21,19 @@ pub(super) enum PasswordError {
     #[error("no password was given")]
     Missing,
     /// The input exceeds `MAX_PASSWORD_BYTES`.
-    #[error("a password has at most {MAX_PASSWORD_BYTES} bytes")]
+    #[error("the password must not exceed {MAX_PASSWORD_BYTES} bytes")]
     TooLong,
     /// The input is not valid UTF-8.
-    #[error("the password is not UTF-8 text")]
+    #[error("the password is not valid UTF-8")]
     NotUtf8,
     /// The confirmation differs from the first entry.
-    #[error("the two passwords differ")]
+    #[error("the passwords do not match")]
     Mismatch,
     /// The user pressed Ctrl-C.
     #[error("interrupted")]
     Interrupted,
     /// There is no terminal to prompt on.
-    #[error("standard input is not a terminal: give the password there with --password-stdin")]
+    #[error("standard input is not a terminal; use --password-stdin to read the password from it")]
     NoTerminal,
     /// Reading failed.
     #[error("cannot read the password: {0}")]

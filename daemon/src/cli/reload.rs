@@ -20,12 +20,12 @@ fn format_result(response: &Value) -> String {
         items.join(", ")
     };
     let applied = match list("applied") {
-        none if none.is_empty() => "nothing has changed that could be taken over\n".to_owned(),
-        keys => format!("taken over: {keys}\n"),
+        none if none.is_empty() => "no reloadable settings have changed\n".to_owned(),
+        keys => format!("applied: {keys}\n"),
     };
     match list("restart") {
         none if none.is_empty() => applied,
-        keys => format!("{applied}changed, and in need of a restart: {keys}\n"),
+        keys => format!("{applied}requires a restart: {keys}\n"),
     }
 }
 
@@ -40,13 +40,12 @@ mod tests {
         let response = json!({"applied": ["http.origins", "channels.a"], "restart": ["node.name"]});
         assert_eq!(
             format_result(&response),
-            "taken over: http.origins, channels.a\n\
-             changed, and in need of a restart: node.name\n"
+            "applied: http.origins, channels.a\nrequires a restart: node.name\n"
         );
         let nothing = json!({"applied": [], "restart": []});
         assert_eq!(
             format_result(&nothing),
-            "nothing has changed that could be taken over\n"
+            "no reloadable settings have changed\n"
         );
     }
 }

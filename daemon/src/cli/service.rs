@@ -71,7 +71,7 @@ fn systemd_run_command(program: &Path, args: &[OsString]) -> Option<Command> {
     // With both `--pipe` and `--pty`, systemd-run uses a pty on a terminal, which password prompts
     // need.
     run.args(["--quiet", "--wait", "--collect", "--pipe", "--pty"]);
-    run.arg("--description=tidings, as root has asked");
+    run.arg("--description=tidings command run by root");
     run.args(
         inherited_properties(&unit)?
             .iter()

@@ -153,7 +153,7 @@ impl DemoTrader {
         }
         let address = first_line.trim().split(' ').next_back().unwrap_or_default();
         if !address.starts_with("http://") {
-            return Err(io::Error::other("the exchange does not open"));
+            return Err(io::Error::other("the exchange did not report its address"));
         }
         // The file contains secrets, but only this user can access the data directory.
         let settings = setup.config_toml(node, address, users);
@@ -179,9 +179,9 @@ impl DemoTrader {
                     // The pid file is only a convenience for killing the trader by hand.
                     let _ = fs::write(&pid_file.0, pid.to_string());
                     let ended = process.wait().await;
-                    tracing::warn!(?ended, "the executor has ended, and is started again");
+                    tracing::warn!(?ended, "the trader exited; restarting it");
                 }
-                Err(error) => tracing::warn!(%error, "the executor cannot be started"),
+                Err(error) => tracing::warn!(%error, "failed to start the trader"),
             }
             sleep(RESTART_DELAY).await;
         }

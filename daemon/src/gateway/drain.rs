@@ -87,7 +87,7 @@ impl Gateway {
         let relay = node.relay.clone();
         let state = tokio::spawn(async move { relay.hand_over_state(deadline).await });
         if let Err(error) = limits.save(&store, now_ms()).await {
-            tracing::warn!(%error, "counters could not be saved");
+            tracing::warn!(%error, "failed to persist rate limit counters");
         }
         let history_closed =
             timeout_at(deadline, close_history(&node, &store, feed, deadline)).await;
@@ -163,8 +163,9 @@ fn log_handover(progress: &HandoverProgress) -> bool {
     if rooms > 0 {
         tracing::warn!(
             rooms,
-            "no majority has seen the events that were answered `kept: false` in these rooms; \
-             start this node again with its data, so that clients get them or are told of the loss"
+            "events that were accepted with `kept: false` in these rooms have not reached a \
+             majority; start this node again with its data, so that clients receive them or learn \
+             of the loss"
         );
     }
     if progress.awaits_removal {

@@ -78,7 +78,10 @@ pub(super) async fn start(
 /// old node as soon as this one is ready, and must not outrun the roster.
 pub(super) async fn await_promotion(history: &History) {
     if timeout(PROMOTION_TIMEOUT, history.joined()).await.is_err() {
-        tracing::warn!("this node serves clients before it counts towards the quorum");
+        tracing::warn!(
+            "timed out waiting to become a voter; this node serves clients before it counts \
+             towards the quorum"
+        );
     }
 }
 

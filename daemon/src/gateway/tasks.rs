@@ -86,7 +86,7 @@ pub(super) async fn run_emits(
         };
         let Some(request) = request else { return };
         if let Err(error) = node.hub.emit(&node, request).await {
-            tracing::warn!(%error, "a handler's emit was refused");
+            tracing::warn!(%error, "a handler's emit was rejected");
         }
     }
 }
@@ -108,7 +108,7 @@ pub(super) async fn run_housekeeping(
             () = stop.cancelled() => return,
             _ = counters.tick() => {
                 if let Err(error) = limits.save(&store, now_ms()).await {
-                    tracing::warn!(%error, "counters could not be saved");
+                    tracing::warn!(%error, "failed to persist rate limit counters");
                 }
             }
             _ = load.tick() => {
@@ -120,14 +120,15 @@ pub(super) async fn run_housekeeping(
                 if connections > 0 && allowance_saved_at.is_none_or(|at| at.elapsed() >= RECONNECT_ALLOWANCE_SAVE_INTERVAL) {
                     allowance_saved_at = Some(Instant::now());
                     if let Err(error) = ReconnectAllowance::persist_deadline(&store, node.recovery.window()).await {
-                        tracing::warn!(%error, "the next start will not expect this one's clients");
+                        tracing::warn!(%error, "failed to persist the reconnect allowance; after a restart, this \
+                             node's clients may be rate limited");
                     }
                 }
             }
             _ = sweep.tick() => {
                 node.recovery.reconnect_allowance().sweep();
                 if let Err(error) = remove_expired(&store, &stop).await {
-                    tracing::warn!(%error, "expired rows could not be removed");
+                    tracing::warn!(%error, "failed to remove expired rows");
                 }
             }
         }

@@ -63,7 +63,9 @@ impl ActionRunner {
         id: String,
     ) -> Result<(), String> {
         if emit.rooms.is_empty() != emit.broadcast {
-            return Err("it must name whom it is for: rooms, users, or all by broadcast".into());
+            return Err(
+                "an emit must target either rooms and users, or everyone with broadcast".into(),
+            );
         }
         let request = EmitRequest {
             namespace: emit.namespace.unwrap_or_else(|| namespace.to_owned()),

@@ -196,7 +196,7 @@ mod tests {
         ] {
             let (requests, timed_out, elapsed) = simulate(events, each, request, workers);
             let least = (events as u64 * each).div_ceil(workers as u64);
-            let about = format!("{events} events, {each} ms: {requests} asked, {elapsed:?}");
+            let about = format!("{events} events, {each} ms: {requests} requests, {elapsed:?}");
             assert_eq!(timed_out, 0, "{about}");
             let max_ms = least + least / 4 + 3000;
             assert!(elapsed < Duration::from_millis(max_ms), "{about}");
@@ -204,7 +204,7 @@ mod tests {
         let (requests, ..) = simulate(5000, 0, 50, 4);
         assert!(
             requests < 300,
-            "what costs by the request comes together: {requests}"
+            "events are batched when the cost is per request: {requests}"
         );
     }
 
@@ -216,10 +216,7 @@ mod tests {
         assert!(batching.request_timeout(4) > TIMEOUT);
         assert_eq!(batching.request_timeout(100), TIMEOUT * 3);
         let later = |ms| now + Duration::from_millis(ms);
-        assert!(
-            !batching.is_expired(now, 20, later(4000)),
-            "nothing is known yet"
-        );
+        assert!(!batching.is_expired(now, 20, later(4000)), "no failure yet");
         let request = InFlight {
             sent_at: now,
             events: 1,
@@ -228,7 +225,7 @@ mod tests {
         assert!(!batching.is_expired(now, 20, later(2999)));
         assert!(
             batching.is_expired(now, 20, later(3000)),
-            "nothing is answered"
+            "the hook is unresponsive"
         );
         batching.on_response(request, later(2000));
         assert!(!batching.is_expired(now, 20, later(4000)));
@@ -236,11 +233,11 @@ mod tests {
         batching.on_transport_error();
         assert!(
             !batching.is_expired(now, 20, later(4000)),
-            "others are answered"
+            "the hook responded recently"
         );
         assert!(
             batching.is_expired(now, 20, later(8000)),
-            "no more is answered"
+            "the hook has stopped responding"
         );
     }
 

@@ -33,10 +33,10 @@ const MAX_RESPONSE_BYTES: usize = 10 << 20;
 /// Reason why a hook call produced no usable response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum HookError {
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Timeout,
     /// The hook is overloaded, so the event was never sent.
-    #[error("too much waits for it")]
+    #[error("too many events are queued for the hook")]
     QueueFull,
     #[error("{reason}")]
     Transport {
@@ -44,11 +44,11 @@ pub(crate) enum HookError {
         /// Whether the request may have reached the application.
         maybe_delivered: bool,
     },
-    #[error("it answered {0}; redirects are not followed")]
+    #[error("the hook returned {0}; redirects are not followed")]
     Redirect(StatusCode),
-    #[error("it answered {0}{hint}", hint = hint(.0))]
+    #[error("the hook returned {0}{hint}", hint = hint(.0))]
     Status(StatusCode),
-    #[error("its answer is not as docs/hooks.md has it: {0}")]
+    #[error("invalid response (see docs/hooks.md): {0}")]
     InvalidResponse(ResponseError),
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum HookError {
 fn hint(status: &StatusCode) -> &'static str {
     match status.as_u16() {
         401 | 403 => ": is the secret the same on both sides?",
-        404 | 405 => ": is the URL's path right?",
+        404 | 405 => ": is the URL's path correct?",
         _ => "",
     }
 }
@@ -109,10 +109,14 @@ impl HookClient {
             .https_or_http()
             .enable_http1()
             .wrap_connector(Dialer::new(hook.timeout));
-        let secret = hook.secret.clone().ok_or("there is no secret")?;
+        let secret = hook.secret.clone().ok_or("no secret is configured")?;
         Ok(Self {
             client: Client::builder(TokioExecutor::new()).build(connector),
-            uri: hook.url.expose().parse().map_err(|_| "its URL is none")?,
+            uri: hook
+                .url
+                .expose()
+                .parse()
+                .map_err(|_| "the URL is invalid")?,
             secret,
             timeout: hook.timeout,
         })

@@ -132,7 +132,7 @@ impl Hook {
         let client = client.map_err(|reason| format!("the hook {redacted_url}: {reason}"))?;
         Ok(Self {
             settings: settings.clone(),
-            name: name.expect("numbers do not end"),
+            name: name.expect("the sequence of names is infinite"),
             client,
             queue: Mutex::new(Queue::new(settings.ordered)),
             batching: Mutex::new(AdaptiveBatching::new(settings.timeout, Instant::now())),

@@ -46,8 +46,8 @@ impl HookMetrics {
         let failure = error.map(ToString::to_string);
         let line = lock(&self.outages).requests.record(failure);
         match line {
-            Some(OutageLog::Started(why)) => tracing::warn!(url, %why, "a hook does not answer"),
-            Some(OutageLog::Recovered) => tracing::info!(url, "the hook answers again"),
+            Some(OutageLog::Started(why)) => tracing::warn!(url, %why, "hook request failed"),
+            Some(OutageLog::Recovered) => tracing::info!(url, "hook has recovered"),
             Some(OutageLog::Summary(..)) | None => {}
         }
     }
@@ -56,7 +56,7 @@ impl HookMetrics {
     pub(super) fn record_emit(&self, url: &str, error: Option<String>) {
         let line = lock(&self.outages).emits.record(error);
         if let Some(OutageLog::Started(error)) = line {
-            tracing::warn!(url, %error, "a hook asked for an event that cannot be sent");
+            tracing::warn!(url, %error, "failed to send an emit that a hook requested");
         }
     }
 
@@ -64,7 +64,8 @@ impl HookMetrics {
     pub(super) fn record_write(&self, url: &str, error: Option<String>) {
         let line = lock(&self.outages).writes.record(error);
         if let Some(OutageLog::Started(error)) = line {
-            tracing::warn!(url, %error, "a crash would hide from a hook that clients are gone");
+            tracing::warn!(url, %error, "failed to persist connected clients; after a crash this hook may miss their \
+                 disconnects");
         }
     }
 
@@ -80,19 +81,21 @@ impl HookMetrics {
             )
         };
         if let Some(OutageLog::Summary(failed, of, why)) = requests {
-            tracing::warn!(url, failed, of, %why, "a hook has not answered all requests of the last minute");
+            tracing::warn!(url, failed, of, %why, "hook requests failed in the last minute");
         }
         if let Some(OutageLog::Summary(failed, of, error)) = emits {
-            tracing::warn!(url, failed, of, %error, "a hook asked for events that cannot be sent");
+            tracing::warn!(url, failed, of, %error, "emits that a hook requested failed in the last minute");
         }
         if let Some(OutageLog::Summary(failed, of, error)) = writes {
-            tracing::warn!(url, failed, of, %error, "a crash would hide from a hook that clients are gone");
+            tracing::warn!(url, failed, of, %error, "failed to persist connected clients; after a crash this hook may miss their \
+                 disconnects");
         }
         if lost > 0 {
             tracing::error!(
                 url,
                 lost,
-                "too many ends of connections wait for a hook: some are not told"
+                "too many disconnects are pending for a hook; some were dropped and will not be \
+                 reported"
             );
         }
     }

@@ -82,7 +82,11 @@ mod tests {
             outage.record(failure()),
             Some(OutageLog::Started("500".into()))
         );
-        assert_eq!(outage.take_summary(), None, "nothing was tried");
+        assert_eq!(
+            outage.take_summary(),
+            None,
+            "no attempts since the last line"
+        );
         assert_eq!(outage.record(failure()), None);
         assert_eq!(
             outage.take_summary(),

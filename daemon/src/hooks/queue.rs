@@ -309,7 +309,11 @@ mod tests {
         assert_eq!(queue.push(&socket(1), event(1), false), Err(QueueFull));
         let taken = queue.take_batch(MAX_PER_SOCKET.events + 1, |_| false);
         let full = queue.push(&socket(1), event(1), false);
-        assert_eq!(full, Err(QueueFull), "it is under way");
+        assert_eq!(
+            full,
+            Err(QueueFull),
+            "in-flight events count towards the limit"
+        );
         queue.release(&socket(0), QueueSize::of(&taken));
         assert_eq!(queue.push(&socket(1), event(1), false), Ok(()));
         assert_eq!(
@@ -329,7 +333,7 @@ mod tests {
             }
         }
         let taken = queue.take_batch(1, |(_, number)| *number < 49);
-        assert_eq!(taken.len(), 98, "all that is late of both");
+        assert_eq!(taken.len(), 98, "all expired events of both lanes");
         for (socket, size) in counts(&taken) {
             queue.release(&socket, size);
         }

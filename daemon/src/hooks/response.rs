@@ -114,7 +114,7 @@ pub(super) fn parse_responses(body: &[u8]) -> ParseResult<ResponsesById> {
     }
     let body: &RawValue =
         serde_json::from_slice(body).map_err(|error| ResponseError::new(error.to_string()))?;
-    let about_body = |error: ResponseError| ResponseError::new(format!("it {error}"));
+    let about_body = |error: ResponseError| ResponseError::new(format!("the body {error}"));
     let mut fields = Fields::parse(body).map_err(about_body)?;
     let results = fields.read("results", parse_list)?.unwrap_or_default();
     fields.deny_unknown(&["results"])?;
@@ -185,7 +185,7 @@ fn parse_action(value: &RawValue) -> ParseResult<Option<HookAction>> {
     let mut actions = actions.into_iter().flatten();
     match (actions.next(), actions.next()) {
         (_, Some(_)) => Err(ResponseError::new(
-            "has several of `join`, `leave`, `emit`, `disconnect`; each must stand in an object of its own",
+            "has several of `join`, `leave`, `emit`, `disconnect`; each must be in its own object",
         )),
         (action, None) => Ok(action),
     }
@@ -286,8 +286,8 @@ impl<'a> Fields<'a> {
             return Ok(());
         };
         let message = match known.iter().any(|known| known.eq_ignore_ascii_case(name)) {
-            true => "is there twice".to_owned(),
-            false => format!("is not known; known are {}", known.join(", ")),
+            true => "appears twice".to_owned(),
+            false => format!("is unknown; expected one of {}", known.join(", ")),
         };
         Err(ResponseError::new(message).prefix_path(&name.escape_debug().to_string()))
     }
@@ -333,7 +333,7 @@ fn text(value: &RawValue) -> ParseResult<String> {
         return Ok(written.to_owned());
     }
     serde_json::from_str(written)
-        .map_err(|_| ResponseError::wrong_type(value, "a text or a whole number"))
+        .map_err(|_| ResponseError::wrong_type(value, "a string or an integer"))
 }
 
 /// Parses a boolean. Also accepts 0 and 1, as used by PHP and databases, and the strings "true" and

@@ -56,7 +56,8 @@ pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): Work
     let rows = match store.connections().await {
         Ok(rows) => rows,
         Err(error) => {
-            tracing::error!(%error, "hooks are not told of connections that ended with the last run");
+            tracing::error!(%error, "failed to load persisted connections; hooks will miss the disconnects from the \
+                 previous run");
             Vec::new()
         }
     };
@@ -64,7 +65,7 @@ pub(super) async fn run(hooks: &[Arc<Hook>], store: &Store, (local, relay): Work
     if !changes.is_empty()
         && let Err(error) = store.update_connections(changes).await
     {
-        tracing::warn!(%error, "what former hooks have left could not be taken over");
+        tracing::warn!(%error, "failed to migrate the connection records of removed hooks");
     }
     let work = hooks.iter().map(|hook| {
         let _ = hook.relay.set(relay.clone());

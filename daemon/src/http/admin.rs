@@ -49,13 +49,13 @@ pub(super) async fn handle(api: &Api, method: &str, path: &str, body: &[u8]) -> 
             (status, json!({ "error": error }))
         }
     };
-    let status = StatusCode::from_u16(status).expect("each of them is a status");
+    let status = StatusCode::from_u16(status).expect("all status codes above are valid");
     JsonResponse::new(status, body.to_string())
 }
 
 fn renew(api: &Api) -> Result<Value, AdminError> {
     let Some(acme) = &api.node.acme else {
-        let message = "this node gets no certificate from a CA: there is no [acme]";
+        let message = "this node does not get its certificate from a CA: [acme] is not configured";
         return Err((409, "conflict", message.to_owned()));
     };
     acme.renew();

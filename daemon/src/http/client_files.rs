@@ -45,7 +45,7 @@ impl ClientFiles {
             files.extend(body.map(|body| (format!("{path}{name}"), CachedFile::new(&name, body))));
         }
         if files.is_empty() {
-            let message = format!("holds none of {}", BUNDLE_NAMES.join(", "));
+            let message = format!("contains none of {}", BUNDLE_NAMES.join(", "));
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
         }
         Ok(Self(files))

@@ -157,7 +157,7 @@ impl TrustedProxies {
 
 /// Returns the last address of a chain, which is taken as the client's.
 fn farthest(chain: &[IpAddr]) -> IpAddr {
-    *chain.last().expect("a way begins with the peer")
+    *chain.last().expect("a chain always starts with the peer")
 }
 
 /// Lists the forwarding headers present in a request, for the log.

@@ -138,7 +138,8 @@ impl LoginRoutes {
             secure: client.secure,
             same_site: SameSite::Lax,
         };
-        let body = serde_json::to_string(&SessionView::from(session)).expect("it is plain text");
+        let body = serde_json::to_string(&SessionView::from(session))
+            .expect("a session always serializes");
         with_cookie(json_response(StatusCode::OK, body), &cookie)
     }
 
@@ -197,7 +198,8 @@ fn rate_limited_response(after: RetryAfter) -> LoginResponse {
 }
 
 fn account_error_response(account_error: &AccountError) -> LoginResponse {
-    let status = StatusCode::from_u16(account_error.status()).expect("it names a status");
+    let status = StatusCode::from_u16(account_error.status())
+        .expect("account errors have valid status codes");
     let mut response = error_response(status, account_error.code(), &account_error.to_string());
     if status == StatusCode::SERVICE_UNAVAILABLE {
         response
@@ -209,7 +211,7 @@ fn account_error_response(account_error: &AccountError) -> LoginResponse {
 
 fn with_cookie(mut response: LoginResponse, cookie: &SetCookie<'_>) -> LoginResponse {
     let cookie = HeaderValue::from_str(&cookie.to_string());
-    let cookie = cookie.expect("its name is a token and its value is escaped");
+    let cookie = cookie.expect("the cookie name is a token and its value is escaped");
     response.headers_mut().append(SET_COOKIE, cookie);
     response
 }

@@ -47,8 +47,8 @@ pub struct WebOrigin {
 /// Error for a string that is not a valid origin rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is no origin: allowed are `scheme://host` with an optional `:port` and no path, \
-     `scheme://*.domain`, `null`, `file://` and `*`"
+    "`{0}` is not a valid origin: expected `scheme://host` with an optional `:port` and no path, \
+     `scheme://*.domain`, `null`, `file://` or `*`"
 )]
 pub struct OriginError(String);
 
@@ -144,7 +144,7 @@ impl Display for RejectedOrigin {
             None => f.write_str("a page without an origin")?,
         }
         if let Some(host) = &self.host {
-            f.write_str(", which asks ")?;
+            f.write_str(", requesting ")?;
             host.write(f, "")?;
         }
         Ok(())

@@ -320,13 +320,13 @@ async fn dispatch(
         Operation::Slots => slots::get(api).await,
         Operation::Forget => slots::forget_node(api, param(0)).await,
         Operation::EmitStream | Operation::Backup | Operation::Link => {
-            unreachable!("their answers come in pieces")
+            unreachable!("streaming routes are handled earlier")
         }
         Operation::AdminLogin
         | Operation::AdminLogout
         | Operation::AdminSession
         | Operation::RenewAdminSession => {
-            unreachable!("they need the request's head")
+            unreachable!("admin session routes are handled earlier")
         }
         Operation::Emit
         | Operation::EmitBatch

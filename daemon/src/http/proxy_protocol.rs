@@ -22,10 +22,10 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProxyReadError {
     /// The connection closed or timed out before its first byte, as a TCP health check does.
-    #[error("it said nothing")]
+    #[error("no data received")]
     NoData,
     /// The connection closed or timed out in the middle of the header.
-    #[error("its header did not end")]
+    #[error("the header is incomplete")]
     Truncated,
     /// The header is missing or invalid.
     #[error(transparent)]

@@ -116,7 +116,7 @@ enum SessionError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Malformed(#[from] MalformedPacket),
-    #[error("the client is gone")]
+    #[error("the client disconnected")]
     Closed,
 }
 

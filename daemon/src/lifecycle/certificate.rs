@@ -75,7 +75,7 @@ impl CertificateWatcher {
         if !is_logged && since.elapsed() >= PARTIAL_WRITE_GRACE {
             is_logged = true;
             node.certificate.metrics.record_failure();
-            tracing::error!(%error, "the renewed certificate cannot be used; the old one is shown");
+            tracing::error!(%error, "failed to load the changed certificate files; still serving the old certificate");
         }
         self.last_failure = Some((found, since, is_logged));
     }
@@ -89,7 +89,7 @@ fn install_certificate(node: &Node, renewed: ServerCert) {
     tracing::info!(
         starts,
         expires,
-        "the certificate's files have changed; the new one is shown"
+        "certificate files changed; now serving the new certificate"
     );
     node.certificate.install(renewed);
 }

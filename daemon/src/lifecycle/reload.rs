@@ -45,12 +45,12 @@ enum ReloadError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The generated cookie secrets cannot be loaded.
-    #[error("the secret of cookies cannot be read: {0}")]
+    #[error("cannot load the cookie secrets: {0}")]
     Accounts(#[from] AccountError),
     /// A new channel would change the guarantees of a room that has members.
     #[error(
-        "channels.{channel}.rooms: the room {room:?} has members already and is no {class} room; \
-         add the channel by a restart"
+        "channels.{channel}.rooms: the room {room:?} already has members and cannot become a \
+         {class} room at runtime; restart the node to add the channel"
     )]
     RoomInUse {
         channel: String,
@@ -58,7 +58,7 @@ enum ReloadError {
         class: &'static str,
     },
     /// The disk or the store did not respond in time.
-    #[error("reading the settings took longer than {RELOAD_TIMEOUT:?}")]
+    #[error("reading the settings timed out after {RELOAD_TIMEOUT:?}")]
     Timeout,
 }
 
@@ -136,8 +136,8 @@ impl Reloader {
                 notify_systemd(&[NotifyState::Ready, NotifyState::Status("reloaded")]);
             }
             Err(error) => {
-                tracing::error!(%error, "not reloaded; nothing has changed");
-                let status = "a reload was refused; see the log";
+                tracing::error!(%error, "reload failed; nothing has changed");
+                let status = "reload failed; see the log";
                 notify_systemd(&[NotifyState::Ready, NotifyState::Status(status)]);
             }
         }

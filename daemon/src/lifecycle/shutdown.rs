@@ -27,7 +27,7 @@ pub(super) async fn wait_for_shutdown(stop: &mut StopSignals, node: &Node) -> Sh
     tokio::select! {
         () = stop.recv() => ShutdownCause::Signal,
         () = wait_for_storage_failure(node) => {
-            tracing::error!("storage needs a restart: the node moves its clients away and ends");
+            tracing::error!("storage needs a restart; draining clients and exiting");
             ShutdownCause::StorageFailure
         }
     }

@@ -40,7 +40,9 @@ impl ActivatedSockets {
                 let socket = fds.take_udp_socket(index);
                 let socket = socket.map_err(|source| error(source.to_string()))?;
                 if std::mem::replace(&mut activated.quic, socket).is_some() {
-                    return Err(error("there may be one alone".to_owned()));
+                    return Err(error(
+                        "only one socket with this name is allowed".to_owned(),
+                    ));
                 }
                 continue;
             }
@@ -73,5 +75,4 @@ impl ActivatedSockets {
     }
 }
 
-const UNKNOWN_NAME_MESSAGE: &str =
-    "it must be called public, private or quic (FileDescriptorName=)";
+const UNKNOWN_NAME_MESSAGE: &str = "its name must be public, private or quic (FileDescriptorName=)";

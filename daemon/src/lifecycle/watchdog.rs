@@ -33,8 +33,8 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         if stuck != previously_stuck {
             match stuck.is_empty() {
-                true => tracing::info!("all parts answer again"),
-                false => tracing::error!(?stuck, ?probe_timeout, "parts of the node do not answer"),
+                true => tracing::info!("all threads are responding again"),
+                false => tracing::error!(?stuck, ?probe_timeout, "some threads are not responding"),
             }
         }
         node.set_stuck(!stuck.is_empty());

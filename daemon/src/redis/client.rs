@@ -269,11 +269,14 @@ impl Client {
         let bytes = skipped_command.bytes;
         match (&*skipped_command.name, skipped_command.arg_count) {
             ("PUBLISH", 3) if skipped_command.timed_out => {
-                let reason = format!("it was not there after {} s", TRANSFER_TIMEOUT.as_secs());
+                let reason = format!(
+                    "the message did not arrive within {} s",
+                    TRANSFER_TIMEOUT.as_secs()
+                );
                 error_log.report(&reason)
             }
             ("PUBLISH", 3) => error_log.report(&format!(
-                "it has {bytes} bytes, and limits.api_body allows {max_event_bytes}"
+                "the message has {bytes} bytes, but limits.api_body allows {max_event_bytes}"
             )),
             (name, args) => Reply::Error(commands::oversized_error(name, args, bytes)),
         }
@@ -323,7 +326,7 @@ impl Client {
             // Channels without `#` come from python-socketio, which displays the error.
             Err(reason) if !channel.contains('#') => {
                 let reason =
-                    format!("ERR what came on channel {channel:.80} is not understood: {reason}");
+                    format!("ERR cannot parse the message on channel {channel:.80}: {reason}");
                 return Outcome::Ready(Reply::Error(reason));
             }
             Err(reason) => return report_failure(&reason),
@@ -336,14 +339,14 @@ impl Client {
                 }
             }
             EmitterAction::SocketAction(..) if !self.scopes.contains(Scope::Admin) => {
-                report_failure("to act on sockets, the API key needs the scope `admin`, too")
+                report_failure("to act on sockets, the API key also needs the scope `admin`")
             }
             EmitterAction::SocketAction(target, act) => {
                 // Deliver earlier emits first, so that a client receives them before it is removed.
                 local.hub.wait_for_delivery(&mut self.order).await;
                 let found = relay.socket_action(local, target, act).await;
                 if !found.unresponsive.is_empty() {
-                    tracing::warn!(silent = ?found.unresponsive, "nodes did not do what an emitter asked for");
+                    tracing::warn!(silent = ?found.unresponsive, "some nodes did not confirm an emitter's socket action");
                 }
                 Outcome::Ready(Reply::Integer(
                     i64::try_from(found.value).unwrap_or(i64::MAX),
@@ -409,7 +412,7 @@ async fn commit(local: &LocalNode, retryable: RetryableEmit) -> Result<(), Strin
         commit.map(drop).map_err(|error| error.to_string())
     };
     let retryable = timeout_at(deadline, retry).await;
-    retryable.unwrap_or_else(|_| Err("it could not be kept in time".to_owned()))
+    retryable.unwrap_or_else(|_| Err("timed out committing the event".to_owned()))
 }
 
 /// Encodes a `serverSideEmit` in the format that linked servers use among themselves.

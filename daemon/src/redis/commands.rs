@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::resp::Reply;
 
 /// Explanation appended to errors about unsupported commands.
-const UNSUPPORTED_HINT: &str = "this is Tidings, which takes PUBLISH from Socket.IO's emitters";
+const UNSUPPORTED_HINT: &str =
+    "this is Tidings, which accepts only PUBLISH from Socket.IO emitters";
 
 /// Redis version to report. Some clients check it.
 const REDIS_VERSION: &str = "7.2.0";
@@ -81,7 +82,8 @@ pub(super) fn parse(args: &[Bytes], is_authenticated: bool) -> Command {
             )),
         }),
         "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" => error(format!(
-            "ERR {UNSUPPORTED_HINT}: clients are connected to it, and no server needs to subscribe"
+            "ERR {UNSUPPORTED_HINT}: clients connect to it directly, so no server needs to \
+             subscribe"
         )),
         other => error(format!(
             "ERR unknown command '{other:.40}': {UNSUPPORTED_HINT}"
@@ -125,7 +127,8 @@ fn parse_hello(args: &[Bytes], is_authenticated: bool) -> Command {
 /// Returns the error for an oversized command other than PUBLISH.
 pub(super) fn oversized_error(name: &str, arg_count: usize, bytes: usize) -> String {
     format!(
-        "ERR the command '{name}' with {arg_count} words and {bytes} bytes is not known: {UNSUPPORTED_HINT}"
+        "ERR unsupported command '{name}' with {arg_count} arguments and {bytes} bytes: \
+         {UNSUPPORTED_HINT}"
     )
 }
 

@@ -111,7 +111,7 @@ impl<'de> Deserialize<'de> for Message {
             type Value = Message;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a list of three parts: who, what, and to whom")
+                f.write_str("a list of sender, packet and options")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Message, A::Error> {
@@ -300,12 +300,14 @@ fn parse_python(message: &[u8]) -> Result<EmitterAction, String> {
     }
     if message.first() == Some(&0x80) {
         return Err(
-            "this is pickle, which only Python reads: python-socketio 5.14 and later write JSON"
+            "the message is a Python pickle, which is not supported; python-socketio 5.14 and \
+             later send JSON"
                 .into(),
         );
     }
-    let message: Message = serde_json::from_slice(message)
-        .map_err(|error| format!("no emitter of Socket.IO is known that writes this: {error}"))?;
+    let message: Message = serde_json::from_slice(message).map_err(|error| {
+        format!("the message is not in the format of any known Socket.IO emitter: {error}")
+    })?;
     check_depth(&message.data)?;
     let namespace = message.namespace.unwrap_or_else(|| "/".to_owned());
     let socket_target = |sid: Option<String>| Target {

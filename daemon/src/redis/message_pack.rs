@@ -67,7 +67,7 @@ impl<'de> Deserialize<'de> for EventData {
                         return Ok(data);
                     };
                     if data.args.len() == MAX_ARGS {
-                        let message = format!("it has more than {MAX_ARGS} arguments");
+                        let message = format!("the event has more than {MAX_ARGS} arguments");
                         return Err(A::Error::custom(message));
                     }
                     data.args.push(match is_defined {
@@ -83,8 +83,8 @@ impl<'de> Deserialize<'de> for EventData {
 }
 
 fn into_raw_value(text: Vec<u8>) -> Box<RawValue> {
-    let text = String::from_utf8(text).expect("it is put together from texts");
-    RawValue::from_string(text).expect("it is put together from JSON")
+    let text = String::from_utf8(text).expect("JsonWriter writes UTF-8");
+    RawValue::from_string(text).expect("JsonWriter writes valid JSON")
 }
 
 /// Appends a MessagePack value to a buffer as JSON. Yields `false` for `undefined`, for which
@@ -101,7 +101,7 @@ impl JsonWriter<'_> {
     }
 
     fn quote(text: &mut Vec<u8>, value: &str) {
-        serde_json::to_writer(text, value).expect("memory takes all, and JSON every text");
+        serde_json::to_writer(text, value).expect("writing a string to a Vec cannot fail");
     }
 
     /// Returns a writer to the same buffers, for a nested value.
@@ -158,7 +158,7 @@ impl<'de> Visitor<'de> for JsonWriter<'_> {
         let number = self.attachments.len();
         if number == MAX_ARGS {
             return Err(E::custom(format!(
-                "it has more than {MAX_ARGS} attachments"
+                "the event has more than {MAX_ARGS} attachments"
             )));
         }
         self.attachments.push(Bytes::copy_from_slice(value));

@@ -19,7 +19,7 @@ const MAX_COMMAND_OVERHEAD: usize = 64 << 10;
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// Error for an oversized command when skipping is not allowed.
-const OVERSIZED_ERROR: &str = "too many words in a command, or too long a word";
+const OVERSIZED_ERROR: &str = "too many arguments, or an argument is too long";
 
 /// Size limits for one command.
 #[derive(Clone, Copy, Debug)]
@@ -88,7 +88,7 @@ impl CommandBuffer {
                 }
             }
         }
-        let mut skipper = self.skipper.take().expect("one was there or was put there");
+        let mut skipper = self.skipper.take().expect("a skipper was set above");
         let is_done = skipper.advance(&mut self.bytes)?;
         if self.bytes.is_empty() {
             self.bytes = BytesMut::new();
@@ -171,7 +171,9 @@ fn scan(bytes: &[u8], limits: CommandLimits) -> Result<Scan, ProtocolError> {
             return Ok(Scan::Incomplete);
         }
         if &bytes[begin + len..begin + len + 2] != b"\r\n" {
-            return Err(ProtocolError("a word is longer than it says"));
+            return Err(ProtocolError(
+                "bulk string is longer than its declared length",
+            ));
         }
         args.push(begin..begin + len);
         at = begin + len + 2;
@@ -214,7 +216,7 @@ fn line(buffer: &[u8], begin: usize) -> Result<Option<(&[u8], usize)>, ProtocolE
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             Ok(Some((line, begin + end + 1)))
         }
-        None if window.len() == MAX_LINE_BYTES => Err(ProtocolError("too long a line")),
+        None if window.len() == MAX_LINE_BYTES => Err(ProtocolError("line too long")),
         None => Ok(None),
     }
 }
@@ -385,7 +387,7 @@ mod tests {
         let parsed =
             assert_memory_bound(20, &line, || buffer_with(&line).next_command(STRICT_LIMITS));
         let Ok(Some(ParsedCommand::Args(args))) = parsed else {
-            panic!("it is a command");
+            panic!("expected an inline command");
         };
         assert_eq!(args.len(), MAX_LINE_BYTES / 2 - 1);
     }
@@ -432,8 +434,11 @@ mod tests {
             ("*1\r\n$65\r\n", OVERSIZED_ERROR),
             ("*1\r\n$536870913\r\n", "invalid bulk length"),
             ("*1\r\n$-1\r\n", "invalid bulk length"),
-            ("*1\r\n$1\r\nabc", "a word is longer than it says"),
-            (&"x".repeat(MAX_LINE_BYTES), "too long a line"),
+            (
+                "*1\r\n$1\r\nabc",
+                "bulk string is longer than its declared length",
+            ),
+            (&"x".repeat(MAX_LINE_BYTES), "line too long"),
         ] {
             let parsed = buffer_with(text.as_bytes()).next_command(STRICT_LIMITS);
             assert_eq!(parsed, Err(ProtocolError(message)), "{text:.20}");

@@ -124,11 +124,16 @@ impl StreamContext {
         let template = self.stream.room.as_ref().ok_or("the stream has no room")?;
         let is_present = |field: &str| row.text(field).is_some();
         if !template.variables().all(is_present) {
-            return Err("a field of the room's name is missing, or no text, number or id");
+            return Err(
+                "a field of the room name is missing, or is not a string, number or ObjectId",
+            );
         }
         let room = template.expand(|field| row.text(field).unwrap_or_default());
-        let json = row.json(&self.stream.fields).ok_or("it cannot be read")?;
-        let arg = RawValue::from_string(json).map_err(|_| "it cannot be JSON")?;
+        let json = row
+            .json(&self.stream.fields)
+            .ok_or("the document cannot be decoded")?;
+        let arg =
+            RawValue::from_string(json).map_err(|_| "the document cannot be converted to JSON")?;
         let hash = Sha256::digest(token.text().as_bytes());
         let hash = BASE64_URL_SAFE_NO_PAD.encode(&hash[..18]);
         Ok(EmitRequest {
@@ -149,7 +154,11 @@ impl StreamContext {
     fn skip(&self, reason: &str) {
         if self.metrics.record_skip() {
             let stream = &self.stream.name;
-            tracing::warn!(stream, reason, "a change cannot become an event");
+            tracing::warn!(
+                stream,
+                reason,
+                "skipping a change that cannot be converted to an event"
+            );
         }
     }
 
@@ -334,7 +343,7 @@ async fn wait_for_streams(context: &StreamContext) -> PumpExit {
     let reason = ChangeStreamError::Unsupported.to_string();
     if context.metrics.unsupported() {
         let stream = &context.stream.name;
-        tracing::warn!(stream, reason, "the stream cannot be read");
+        tracing::warn!(stream, reason, "cannot open the change stream");
     }
     let started_at = Instant::now();
     while started_at.elapsed() < UNSUPPORTED_RETRY_INTERVALS.0 {
@@ -380,7 +389,7 @@ fn exit_for_error(context: &StreamContext, error: &ChangeStreamError) -> PumpExi
         ChangeStreamError::HistoryLost => PumpExit::HistoryLost,
         ChangeStreamError::Unsupported | ChangeStreamError::Mongo(_) => {
             let stream = &context.stream.name;
-            tracing::warn!(stream, %error, "the stream broke off; it is opened again");
+            tracing::warn!(stream, %error, "the stream broke off; reopening it");
             PumpExit::Broken
         }
     }

@@ -106,8 +106,9 @@ fn report_gap(context: &StreamContext) {
     tracing::error!(
         stream = context.stream.name,
         collection = context.stream.collection,
-        "changes were missed: MongoDB does not tell them any more (its oplog is too short for how \
-         long nobody read them, or one is larger than 16 MB); the stream goes on from now"
+        "changes were missed: MongoDB can no longer deliver them (the oplog is shorter than the \
+         time for which the stream was not read, or a change exceeds 16 MB); resuming from the \
+         present"
     );
 }
 
@@ -117,8 +118,15 @@ fn log_ownership_change(context: &StreamContext, before: Option<i64>, after: Opt
     }
     let stream = &context.stream.name;
     match after {
-        Some(fence) => tracing::info!(stream, fence, "this node reads the stream"),
-        None => tracing::info!(stream, "this node reads the stream no more"),
+        Some(fence) => tracing::info!(
+            stream,
+            fence,
+            "acquired the lease; this node reads the stream"
+        ),
+        None => tracing::info!(
+            stream,
+            "lost or released the lease; no longer reading the stream"
+        ),
     }
 }
 

@@ -293,11 +293,15 @@ impl World {
         if let Some(token) = keep.token {
             let before = self.lease.token.unwrap_or(0);
             if token < before {
-                return Err(format!("the place fell from {before} to {token}"));
+                return Err(format!(
+                    "the checkpoint moved back from {before} to {token}"
+                ));
             }
             let is_owed = |n: &u64| !self.emitted.contains(n) && !self.missed.contains(n);
             if let Some(owed) = (before + 1..=token).find(is_owed) {
-                return Err(format!("{token} was written, {owed} was not emitted"));
+                return Err(format!(
+                    "checkpoint {token} was written before {owed} was emitted"
+                ));
             }
             self.lease.token = Some(token);
         }
@@ -403,14 +407,14 @@ fn no_change_is_lost_under_faults() {
 #[test]
 fn every_write_condition_is_necessary() {
     for (rule, name) in [
-        (WriteCondition::Version, "the version at a claim"),
-        (WriteCondition::Fence, "the fence at a write"),
+        (WriteCondition::Version, "the version check of a claim"),
+        (WriteCondition::Fence, "the fence check of a renewal"),
         (
             WriteCondition::AcceptedCount,
-            "how much was done at a write",
+            "the accepted count check of a renewal",
         ),
     ] {
         let misses = |seed| World::new(seed, Some(rule)).run().is_err();
-        assert!((0..2000).any(misses), "no seed misses {name}");
+        assert!((0..2000).any(misses), "no seed fails without {name}");
     }
 }

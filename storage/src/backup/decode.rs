@@ -16,19 +16,21 @@ use crate::{codec::RowReader, error::StoreError};
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// Reading the file failed.
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the backup: {0}")]
     Io(#[from] io::Error),
     /// The file does not start with the backup header.
-    #[error("it is not a backup of tidings")]
+    #[error("the file is not a tidings backup")]
     NotABackup,
     /// The file has a format version that this program does not support.
-    #[error("its format is {0:?}, which this program does not know: use the tidings that made it")]
+    #[error("unsupported backup format {0:?}; use the tidings version that made the backup")]
     UnknownFormat(String),
     /// The file ends early: the backup did not finish, or was copied only in part.
-    #[error("it ends after {0} bytes, before its end: it was not finished, or not all was copied")]
+    #[error(
+        "the backup is truncated after {0} bytes; it did not finish, or was copied only in part"
+    )]
     Truncated(u64),
     /// A block fails verification.
-    #[error("it is damaged in the block that begins at byte {offset}: {detail}")]
+    #[error("the backup is corrupt in the block at byte {offset}: {detail}")]
     Corrupt {
         /// Byte offset of the block.
         offset: u64,
@@ -80,7 +82,7 @@ impl<R: Read> Decoder<R> {
         decoder.read_magic()?;
         let (kind, body) = decoder.read_block()?;
         if kind != INFO_BLOCK {
-            return Err(decoder.corrupt("it does not say what the backup is of"));
+            return Err(decoder.corrupt("the info block is missing"));
         }
         let info = parse_info(&body).map_err(|error| decoder.corrupt(error))?;
         decoder.info = info;
@@ -116,7 +118,7 @@ impl<R: Read> Decoder<R> {
                 self.verify_end(&body, &digest)?;
                 Ok(None)
             }
-            other => Err(self.corrupt(format!("its kind {other} is not known"))),
+            other => Err(self.corrupt(format!("unknown block kind {other}"))),
         }
     }
 
@@ -125,11 +127,11 @@ impl<R: Read> Decoder<R> {
         let files = self.contents.files.len() as u64;
         let declared = parse_end(body).map_err(|error| self.corrupt(error))?;
         if declared != (rows, files, digest) {
-            return Err(self.corrupt("it does not have what its end says"));
+            return Err(self.corrupt("the contents do not match the end block"));
         }
         if self.input.read(&mut [0])? != 0 {
             self.block_offset = self.contents.bytes;
-            return Err(self.corrupt("something follows its end"));
+            return Err(self.corrupt("unexpected data after the end block"));
         }
         Ok(())
     }
@@ -158,7 +160,7 @@ impl<R: Read> Decoder<R> {
         let [kind, length @ ..] = head;
         let length = u32::from_be_bytes(length) as usize;
         if length > MAX_BLOCK_BYTES {
-            return Err(self.corrupt(format!("it would have {length} bytes")));
+            return Err(self.corrupt(format!("block length {length} exceeds the limit")));
         }
         let mut body = Vec::new();
         // Not preallocated: a corrupt length must not allocate more than the file holds.
@@ -175,7 +177,7 @@ impl<R: Read> Decoder<R> {
         let mut checksum = [0; CHECKSUM_LEN];
         self.read_exact(&mut checksum)?;
         if checksum != digest[..CHECKSUM_LEN] {
-            return Err(self.corrupt("its checksum does not match"));
+            return Err(self.corrupt("checksum mismatch"));
         }
         Ok((kind, body))
     }

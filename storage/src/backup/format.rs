@@ -143,5 +143,5 @@ fn put_with_length(to: &mut Vec<u8>, length: u32, bytes: &[u8]) {
 }
 
 fn length(bytes: &[u8]) -> u32 {
-    u32::try_from(bytes.len()).expect("pieces are far shorter")
+    u32::try_from(bytes.len()).expect("a block is far smaller than 4 GiB")
 }

@@ -71,16 +71,22 @@ pub enum RestoreError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The backup contains a table, file or format that this program does not know.
-    #[error("it holds {0}, which this program does not know: use the tidings that made it")]
+    #[error(
+        "the backup contains {0}, which this version does not support; use the tidings version \
+         that made the backup"
+    )]
     UnknownContent(String),
     /// The backup file changed during the restore.
-    #[error("it was changed while it was read")]
+    #[error("the backup file changed during the restore")]
     ChangedWhileReading,
     /// The target path already exists.
-    #[error("{0} exists already: a backup is restored only where nothing is")]
+    #[error("{0} already exists; move it away before restoring")]
     Exists(PathBuf),
     /// There is not enough free disk space.
-    #[error("it may need {needed} bytes where {free} are free: make room, nothing was changed")]
+    #[error(
+        "the restore may need {needed} bytes, but only {free} are free; free disk space and retry \
+         (nothing was changed)"
+    )]
     DiskFull {
         /// Bytes that the restore may need.
         needed: u64,
@@ -164,7 +170,7 @@ fn validate(path: &Path) -> Result<(BackupInfo, BackupContents), RestoreError> {
             Block::File { .. } => {}
         }
     }
-    let row = format.ok_or_else(|| decoder.corrupt("no format of the store is in it"))?;
+    let row = format.ok_or_else(|| decoder.corrupt("the store's format version is missing"))?;
     let format = RowReader::new("store", &row).and_then(|mut reader| reader.u64())?;
     if format > u64::from(FORMAT_VERSION) {
         return Err(RestoreError::UnknownContent(format!(

@@ -64,7 +64,7 @@ pub(super) fn rows(
 pub(super) fn read_changes(trees: &Trees, files: &StorePaths) -> Result<ChangedChunks, StoreError> {
     let changed = trees.changed_rows.take(MAX_ROWS_PER_CALL);
     let (keys, is_last) = changed.ok_or_else(|| {
-        StoreError::failed("a backup was overtaken by what was written meanwhile")
+        StoreError::failed("backup failed: too many rows changed while it was running")
     })?;
     let chunks = reread_rows(trees, keys)?;
     let files = match is_last {

@@ -93,7 +93,7 @@ fn every_bit_flip_and_truncation_is_detected() {
         read(&more)
             .unwrap_err()
             .to_string()
-            .contains("follows its end")
+            .contains("after the end block")
     );
 }
 
@@ -163,7 +163,7 @@ async fn backup_includes_concurrent_writes() {
         store.merge_session(session(5000 + step)).await.unwrap();
         step += 1;
     }
-    assert!(step > 4, "it came in one piece");
+    assert!(step > 4, "the backup had too few chunks");
     // Writes after the last chunk was read are not in the backup; undo them.
     let last = step - 1;
     store.merge_session(session(last)).await.unwrap();

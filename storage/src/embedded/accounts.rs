@@ -166,7 +166,7 @@ pub(super) fn merge(trees: &mut Trees, theirs: AccountRecord) -> Option<AccountC
             table = theirs.table.kind().name(),
             name = ?theirs.key,
             kept = if is_newer { "the peer's" } else { "this node's" },
-            "conflict: two nodes have different entries of one name; the later one is kept"
+            "conflict: two nodes have different entries with the same name; keeping the later one"
         );
     }
     if !is_newer {

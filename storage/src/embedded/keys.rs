@@ -80,7 +80,10 @@ impl Decode for ApiKey {
         let (created_ms, name, hash) = (reader.u64()?, reader.string()?, reader.string()?);
         let count = reader.u64()?;
         if count > MAX_SCOPES as u64 {
-            return Err(corrupt_row(kind.name(), format!("it names {count} scopes")));
+            return Err(corrupt_row(
+                kind.name(),
+                format!("too many scopes: {count}"),
+            ));
         }
         let scopes = (0..count).map(|_| reader.string());
         let scopes = scopes.collect::<Result<_, _>>()?;

@@ -108,10 +108,7 @@ fn entry_key(slot: u8, seq: u64) -> EntryKey {
 fn parse_entry_key(key: &[u8]) -> Result<(u8, u64), StoreError> {
     match key.split_first_chunk::<9>() {
         Some((&[slot, ref seq @ ..], [])) => Ok((slot, u64::from_be_bytes(*seq))),
-        _ => Err(corrupt_row(
-            ENTRIES_TABLE_NAME,
-            "its key is not one of ours".to_owned(),
-        )),
+        _ => Err(corrupt_row(ENTRIES_TABLE_NAME, "malformed key".to_owned())),
     }
 }
 

@@ -81,7 +81,8 @@ impl PersistedTables {
                 tree.get(&start).map_err(classify_sled_error)?;
             }
             next = chunks.next().transpose().map_err(classify_sled_error)?;
-            let unknown = || LoadError::Corrupt("sled holds rows of no table".to_owned());
+            let unknown =
+                || LoadError::Corrupt("sled contains rows of an unknown table".to_owned());
             let (number, _) = start.split_first().ok_or_else(unknown)?;
             let kind = TableKind::from_id(*number).ok_or_else(unknown)?;
             let end = next

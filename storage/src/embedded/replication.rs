@@ -123,7 +123,7 @@ impl Merge {
     pub(crate) fn new(mut records: Vec<ReplicatedRecord>) -> Self {
         records.retain(|record| {
             let checked = record.check();
-            let warn = |error: &_| tracing::warn!(%error, "ignored an invalid record of a peer");
+            let warn = |error: &_| tracing::warn!(%error, "ignored an invalid record from a peer");
             checked.inspect_err(warn).is_ok()
         });
         Self {

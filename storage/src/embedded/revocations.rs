@@ -210,12 +210,7 @@ pub(super) fn decode(key: &[u8], row: &[u8]) -> Result<(Revocation, u64), StoreE
     let session = match key.split_first() {
         Some((&SESSION_KEY_PREFIX, id)) => Some(decode_string(TABLE_NAME, id)?),
         Some((&USER_KEY_PREFIX, _)) => None,
-        _ => {
-            return Err(corrupt_row(
-                TABLE_NAME,
-                "its key is not one of ours".to_owned(),
-            ));
-        }
+        _ => return Err(corrupt_row(TABLE_NAME, "malformed key".to_owned())),
     };
     let revocation = Revocation {
         session,

@@ -219,7 +219,10 @@ impl Decode for Session {
         let (created_ms, expires_ms) = (reader.u64()?, reader.u64()?);
         let user = decode_string(kind.name(), reader.rest())?;
         if user.len() > MAX_KEY_BYTES {
-            return Err(corrupt_row(kind.name(), "its user is too long".to_owned()));
+            return Err(corrupt_row(
+                kind.name(),
+                "the user id is too long".to_owned(),
+            ));
         }
         Ok(Self {
             id: decode_string(kind.name(), key)?,

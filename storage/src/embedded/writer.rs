@@ -276,7 +276,7 @@ mod tests {
                         probe.sync_all().unwrap();
                         rx.recv_timeout(minute)
                     });
-                    outcome.expect("sled does not stand still").unwrap();
+                    outcome.expect("sled does not deadlock").unwrap();
                 }
             }
             println!("round {round} of {rounds}: {:.0?}", begun.elapsed());

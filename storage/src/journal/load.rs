@@ -77,7 +77,7 @@ impl<R: JournalIndex> Journal<R> {
         let numbers = numbers(dir)?;
         let are_all_there = numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]);
         if mode != RecoveryMode::Salvage && (numbers.is_empty() || !are_all_there) {
-            let detail = format!("files of {} are missing", dir.display());
+            let detail = format!("journal segments in {} are missing", dir.display());
             return Err(LoadError::Corrupt(detail));
         }
         let mut replay = Replay {
@@ -168,7 +168,7 @@ impl<R: JournalIndex> Replay<'_, R> {
             };
             if !is_tolerated {
                 let path = path(self.dir, *number);
-                let detail = format!("{} holds no record at byte {at}", path.display());
+                let detail = format!("{} has an invalid record at byte {at}", path.display());
                 return Err(LoadError::Corrupt(detail));
             }
             self.truncate(&numbers[index..], at)?;
@@ -224,7 +224,7 @@ impl<R: JournalIndex> Replay<'_, R> {
             fs::remove_file(path(self.dir, *number))?;
         }
         let first = path(self.dir, *first);
-        tracing::warn!(file = %first.display(), at, "what was never written to its end goes");
+        tracing::warn!(file = %first.display(), at, "truncating an incomplete write at the end of the journal");
         if at < MAGIC.len() as u64 {
             fs::remove_file(&first)?;
             self.segments.pop_back();
@@ -232,7 +232,10 @@ impl<R: JournalIndex> Replay<'_, R> {
             let file = OpenOptions::new().write(true).open(&first)?;
             file.set_len(at)?;
             file.sync_all()?;
-            self.segments.back_mut().expect("it was read").length = at;
+            self.segments
+                .back_mut()
+                .expect("the segment was replayed")
+                .length = at;
         }
         sync_parent_dir(&first)
     }

@@ -252,10 +252,10 @@ fn corruption_is_reported_and_salvaged() {
     fs::write(&all[0], bytes).unwrap();
     for mode in [RecoveryMode::ProcessCrash, RecoveryMode::PowerLoss] {
         let Err(LoadError::Corrupt(detail)) = open(dir.path(), mode) else {
-            panic!("not noticed")
+            panic!("the corruption was not detected")
         };
         assert!(
-            detail.ends_with("0000000001 holds no record at byte 8"),
+            detail.ends_with("0000000001 has an invalid record at byte 8"),
             "{detail}"
         );
     }

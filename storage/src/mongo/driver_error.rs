@@ -47,7 +47,7 @@ fn short_message(error: &Error) -> String {
     const MAX_CHARS: usize = 200;
     if matches!(*error.kind, ErrorKind::InvalidTlsConfig { .. }) {
         // The parser's message may quote a private key.
-        return "tlsCAFile or tlsCertificateKeyFile cannot be used; `tidings check` says more"
+        return "cannot use tlsCAFile or tlsCertificateKeyFile; run `tidings check` for details"
             .into();
     }
     let text = error.kind.to_string();

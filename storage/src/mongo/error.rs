@@ -11,7 +11,7 @@ pub enum MongoError {
     #[error("no answer within {0:?}")]
     Timeout(Duration),
     /// Too many operations are in flight, or were until the timeout. The operation was not started.
-    #[error("too many operations are under way")]
+    #[error("too many operations are in flight")]
     Busy,
     /// No suitable server is reachable: MongoDB is down, or there is currently no primary.
     #[error("cannot be reached: {0}")]
@@ -20,10 +20,10 @@ pub enum MongoError {
     #[error("access was refused: {0}")]
     AccessDenied(ErrorDetail),
     /// A document has an unexpected structure. MongoDB itself is healthy.
-    #[error("a document cannot be read: {0}")]
+    #[error("cannot decode a document: {0}")]
     Malformed(ErrorDetail),
     /// A unique index already contains the value. MongoDB itself is healthy.
-    #[error("there is such a document already")]
+    #[error("the document already exists")]
     Duplicate(ErrorDetail),
     /// Any other server or driver error.
     #[error("the operation failed: {0}")]

@@ -105,7 +105,7 @@ impl Mongo {
             [] => doc! { "$exists": true },
             types => doc! { "$type": types },
         };
-        let operation = self.run("look at a few documents", move |database| async move {
+        let operation = self.run("sample documents", move |database| async move {
             let pipeline = [
                 doc! { "$sort": { "_id": -1 } },
                 doc! { "$limit": SAMPLE_SIZE },
@@ -183,6 +183,6 @@ mod tests {
         find.fields = vec!["_id".into()];
         assert_eq!(find.projection().unwrap(), doc! { "_id": 1 });
         find.filter = vec![("owner".into(), FieldValue::ObjectId("no id".into()))];
-        assert_eq!(find.query(), None, "it can be nobody's");
+        assert_eq!(find.query(), None, "an invalid id matches nothing");
     }
 }

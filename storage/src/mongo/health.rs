@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(tracker.health(), MongoHealth::Unknown);
         assert!(
             tracker.record_success("ping"),
-            "it is the first to be known"
+            "the first result changes health"
         );
         assert!(tracker.record_failure("find", "gone", 5));
         assert!(!tracker.record_failure("find", "still gone", 9));

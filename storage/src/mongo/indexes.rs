@@ -55,7 +55,7 @@ impl Mongo {
 
     /// Returns the database's schema version, or 0 if it was never migrated.
     pub fn schema_version(&self) -> Reply<'_, i64> {
-        let operation = self.run("read what was migrated", |database| async move {
+        let operation = self.run("read the schema version", |database| async move {
             let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);
             let row = rows.find_one(doc! { "_id": "schema" }).await?;
             Ok(row.map_or(0, |row| row.get_i64("version").unwrap_or(0)))
@@ -65,7 +65,7 @@ impl Mongo {
 
     /// Raises the stored schema version to `version`.
     pub fn set_schema_version<'a>(&'a self, version: i64, by: &'a str) -> Reply<'a, ()> {
-        let operation = self.run("write what was migrated", move |database| async move {
+        let operation = self.run("write the schema version", move |database| async move {
             let rows = database.collection::<Document>(MIGRATIONS_COLLECTION);
             let change = doc! {
                 "$max": { "version": version }, "$set": { "by": by }, "$currentDate": { "at": true },

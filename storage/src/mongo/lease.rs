@@ -15,7 +15,7 @@ pub struct ResumePoint(pub(super) ResumeToken);
 impl Mongo {
     /// Reads a stream's lease, creating it if it does not exist.
     pub fn read_lease<'a>(&'a self, stream: &'a str) -> Reply<'a, LeaseDocument> {
-        let operation = self.run_priority("look who reads a stream", move |database| async move {
+        let operation = self.run_priority("read a stream lease", move |database| async move {
             let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
             let find = rows.find_one(doc! { "_id": stream });
             if let Some(row) = find.selection_criteria(primary()).await? {
@@ -30,7 +30,7 @@ impl Mongo {
                 .return_document(ReturnDocument::After)
                 .write_concern(WriteConcern::majority());
             created.await?
-                .ok_or_else(|| mongodb::error::Error::custom("an upsert gave no document"))
+                .ok_or_else(|| mongodb::error::Error::custom("an upsert returned no document"))
         });
         Box::pin(operation)
     }
@@ -43,7 +43,7 @@ impl Mongo {
         (fence, renewals): (i64, i64),
         holder: &'a str,
     ) -> Reply<'a, Option<LeaseDocument>> {
-        let operation = self.run_priority("take a stream", move |database| async move {
+        let operation = self.run_priority("claim a stream lease", move |database| async move {
             let rows = database.collection::<LeaseDocument>(LEASES_COLLECTION);
             let expected = doc! { "_id": stream, "fence": fence, "beat": renewals };
             let update = doc! {
@@ -61,7 +61,7 @@ impl Mongo {
 
     /// Renews or releases a lease. Returns `false` if another node has claimed it since.
     pub fn renew_lease<'a>(&'a self, stream: &'a str, renewal: LeaseUpdate) -> Reply<'a, bool> {
-        let operation = self.run_priority("keep a stream", move |database| async move {
+        let operation = self.run_priority("renew a stream lease", move |database| async move {
             let rows = database.collection::<Document>(LEASES_COLLECTION);
             let own =
                 doc! { "_id": stream, "fence": renewal.fence, "done": { "$lte": renewal.done } };

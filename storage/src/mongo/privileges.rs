@@ -58,7 +58,7 @@ impl Mongo {
     /// Queries the connected user's privileges.
     pub fn privileges(&self) -> Reply<'_, Privileges> {
         Box::pin(async move {
-            let response = self.run("read its rights", |database| async move {
+            let response = self.run("read privileges", |database| async move {
                 let command = doc! { "connectionStatus": 1, "showPrivileges": true };
                 database.run_command(command).await
             });

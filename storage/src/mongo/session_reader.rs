@@ -97,7 +97,7 @@ impl MongoSessions {
     /// Returns summaries of the documents with these `_id`s. Missing documents are omitted.
     pub fn read_summaries(&self, ids: Vec<String>) -> Reply<'_, HashMap<String, SessionSummary>> {
         Box::pin(async move {
-            let parsed = self.mongo.run("look at sessions", |database| async move {
+            let parsed = self.mongo.run("check sessions", |database| async move {
                 let sessions = database.collection::<RawDocumentBuf>(&self.collection);
                 let find = sessions.find(doc! { "_id": { "$in": ids } });
                 let found = find.selection_criteria(primary()).await?;
@@ -146,7 +146,7 @@ impl From<MongoError> for SessionWatchError {
     fn from(error: MongoError) -> Self {
         match error.code() {
             Some(NO_REPLICA_SET_CODE) => Self::Unsupported(
-                "this MongoDB is no replica set, so it has no change streams".into(),
+                "this MongoDB is not a replica set, so it has no change streams".into(),
             ),
             Some(code) if HISTORY_LOST_CODES.contains(&code) => Self::HistoryLost,
             // Any other rejection, such as the special code of Atlas' small tiers. Sessions are

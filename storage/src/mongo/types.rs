@@ -63,7 +63,7 @@ pub enum FindError {
     #[error(transparent)]
     Mongo(#[from] MongoError),
     /// The result exceeds this size limit in bytes.
-    #[error("the documents take more than {0} bytes")]
+    #[error("the documents exceed {0} bytes")]
     TooLarge(usize),
 }
 
@@ -105,10 +105,10 @@ pub struct ChangeEvent {
 pub enum ChangeStreamError {
     /// The changes after the resume point are no longer available, or the next one cannot be
     /// delivered.
-    #[error("MongoDB does not tell the changes after this place any more")]
+    #[error("MongoDB can no longer deliver the changes after the resume point")]
     HistoryLost,
     /// The deployment has no change streams. Retrying soon is pointless.
-    #[error("this MongoDB is no replica set, so it has no change streams")]
+    #[error("this MongoDB is not a replica set, so it has no change streams")]
     Unsupported,
     /// The MongoDB operation failed.
     #[error(transparent)]
@@ -209,7 +209,7 @@ pub enum MongoSessionError {
     #[error(transparent)]
     Mongo(#[from] MongoError),
     /// The session's document cannot be parsed.
-    #[error("a session's document cannot be read: {0}")]
+    #[error("cannot parse a session's document: {0}")]
     Malformed(#[from] MalformedSession),
 }
 
@@ -220,7 +220,7 @@ pub enum SessionWatchError {
     #[error("{0}")]
     Unsupported(String),
     /// The changes since the resume point are no longer available.
-    #[error("what changed meanwhile is not known any more")]
+    #[error("the changes since the resume point are no longer available")]
     HistoryLost,
     /// A transient MongoDB error; worth retrying.
     #[error(transparent)]

@@ -15,8 +15,8 @@ pub enum UriError {
     Malformed(String),
     /// Neither the connection string nor the configuration names a database.
     #[error(
-        "no database is named. Where Node's driver takes `test`, write /test behind the hosts, or set \
-         mongodb.database"
+        "no database is named; set mongodb.database or add it after the hosts (Node's driver \
+         defaults to /test)"
     )]
     NoDatabase,
 }
@@ -53,7 +53,7 @@ fn without_secrets(uri: &str, detail: String) -> String {
     let user_info = user_info.rsplit_once('@').map_or("", |(user, _)| user);
     let mut secrets = user_info.split(':').filter(|part| part.len() > 1);
     match secrets.any(|part| detail.contains(part)) {
-        true => "it is malformed".to_owned(),
+        true => "the connection string is malformed".to_owned(),
         false => detail,
     }
 }

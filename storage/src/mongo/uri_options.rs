@@ -56,7 +56,8 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
             }
             OptionPolicy::Clamp(value) => {
                 warnings.push(format!(
-                    "the option {name} counts as {value}: streams and logout need that"
+                    "the option {name} is clamped to {value}: change streams and logout require \
+                     that"
                 ));
                 value.to_string()
             }
@@ -64,7 +65,7 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
             // This may be the rest of a password that contains `?`, so it must not be quoted.
             OptionPolicy::Unknown if query.contains('@') => return Err(malformed()),
             OptionPolicy::Unknown if concerns_security(&key) => {
-                return Err(refused("it is not supported, and concerns security"));
+                return Err(refused("it affects security and is not supported"));
             }
             OptionPolicy::Unknown => {
                 warnings.push(format!("the option {name} is ignored: it is not supported"));
@@ -77,10 +78,12 @@ pub(super) fn sanitize(uri: &str) -> Result<SanitizedUri, UriError> {
         {
             None => used.push((name, value)),
             Some((_, earlier)) if *earlier == value => {}
-            Some(_) if concerns_security(&key) => return Err(refused("it has two values")),
+            Some(_) if concerns_security(&key) => {
+                return Err(refused("it has two different values"));
+            }
             Some((_, earlier)) => {
                 warnings.push(format!(
-                    "the option {name} is repeated: the last value counts"
+                    "the option {name} is repeated: the last value is used"
                 ));
                 *earlier = value;
             }
@@ -114,7 +117,7 @@ fn policy_for(key: &str, value: &str) -> OptionPolicy {
             _,
         ) => Use,
         ("authmechanism", ..) => {
-            Refuse("supported are SCRAM-SHA-256, SCRAM-SHA-1, MONGODB-X509, MONGODB-OIDC and PLAIN")
+            Refuse("use SCRAM-SHA-256, SCRAM-SHA-1, MONGODB-X509, MONGODB-OIDC or PLAIN")
         }
         // The driver's error would quote the value, which may be a token.
         ("authmechanismproperties", ..)
@@ -124,14 +127,16 @@ fn policy_for(key: &str, value: &str) -> OptionPolicy {
         {
             Refuse("it must be a list of NAME:VALUE")
         }
-        ("tlsallowinvalidhostnames", ..) => Refuse("name the hosts as their certificates do"),
+        ("tlsallowinvalidhostnames", ..) => {
+            Refuse("use the host names that the certificates contain")
+        }
         ("tlscertificatekeyfilepassword", ..) => {
             Refuse("decrypt the key with `openssl pkey -in FILE`, and protect its file")
         }
         (
             "tlsdisableocspendpointcheck" | "tlsdisablecertificaterevocationcheck" | "tlscrlfile",
             ..,
-        ) => Refuse("revocation is not checked"),
+        ) => Refuse("certificate revocation is not checked"),
         ("maxpoolsize", _, Ok(1..MIN_POOL_SIZE)) => Clamp(MIN_POOL_SIZE),
         ("heartbeatfrequencyms", _, Ok(ms))
             if !(HEARTBEAT_RANGE_MS.0..=HEARTBEAT_RANGE_MS.1).contains(&ms) =>
@@ -146,12 +151,12 @@ fn policy_for(key: &str, value: &str) -> OptionPolicy {
             Ignore("mongodb.timeout bounds every operation")
         }
         ("maxconnecting", _, Ok(0)) => Ignore("it must be positive"),
-        ("compressors" | "zlibcompressionlevel", ..) => Ignore("nothing is compressed"),
+        ("compressors" | "zlibcompressionlevel", ..) => Ignore("compression is not supported"),
         ("w" | "journal", ..) => Ignore("leases are written to a majority"),
         (
             "readpreference" | "readpreferencetags" | "maxstalenessseconds" | "readconcernlevel",
             ..,
-        ) => Ignore("the newest data is read, from the primary"),
+        ) => Ignore("reads always go to the primary"),
         (
             "appname"
             | "authsource"
@@ -225,7 +230,7 @@ mod tests {
         for (options, verdict) in [
             (ignored, "is ignored"),
             (refused, "is refused"),
-            ("maxPoolSize=1 heartbeatFrequencyMS=1", "counts as"),
+            ("maxPoolSize=1 heartbeatFrequencyMS=1", "is clamped to"),
             ("appName=a&appName=b", "is repeated"),
         ] {
             for option in options.split(' ') {

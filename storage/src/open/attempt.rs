@@ -174,7 +174,7 @@ fn open_and_load(
     }
     let fresh = format.is_none();
     if fresh && expected.has_rows {
-        return Err(Corruption::new("the rows that it had are gone").into());
+        return Err(Corruption::new("the store is empty but had rows before").into());
     }
     match format.filter(|format| *format < OLDEST_IN_PLACE_FORMAT) {
         Some(earlier) => {
@@ -184,7 +184,8 @@ fn open_and_load(
             db = open_sled(files)?;
         }
         None if fresh => {}
-        None => upgrade::remove_old_journals(files).map_err(io_error("clear up", &files.root))?,
+        None => upgrade::remove_old_journals(files)
+            .map_err(io_error("remove old journals in", &files.root))?,
     }
     let history = (!fresh).then_some(expected.recovery_mode);
     let trees = Trees::open(db, files, history, health, progress);
@@ -200,7 +201,7 @@ fn upgrade_error(files: &StorePaths, error: UpgradeError) -> AttemptError {
     match error {
         UpgradeError::ReadOld(error) => load_error(files, error),
         UpgradeError::WriteNew(error) => {
-            io_error("bring to today's format", &files.root)(io::Error::other(error)).into()
+            io_error("upgrade the format of", &files.root)(io::Error::other(error)).into()
         }
     }
 }
@@ -242,7 +243,7 @@ fn sled_error(files: &StorePaths, error: sled::Error) -> AttemptError {
     }
     match error {
         sled::Error::Unsupported(what) if what.contains("pagecache version") => {
-            unsupported_format(files, format!("of another sled ({what})"))
+            unsupported_format(files, format!("of another sled version ({what})"))
         }
         other => load_error(files, classify_sled_error(other)),
     }
@@ -282,7 +283,7 @@ mod tests {
         progress_tx.send(OpenProgress::Opened).unwrap();
         let outcome = wait(&config, &progress_rx, &AtomicU64::new(0));
         let Err(AttemptError::Corrupt(Corruption { detail, hung: true })) = outcome else {
-            panic!("not taken for damage")
+            panic!("not reported as corruption")
         };
         assert_eq!(detail, "a read did not return within 50ms");
     }

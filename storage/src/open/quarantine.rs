@@ -63,7 +63,7 @@ pub(crate) fn save_copy(
         copy_dir(&from, &to, copied)
     })
     .map_err(io_error("copy", root))?;
-    finish(files, &unfinished).map_err(io_error("keep a copy of", root))
+    finish(files, &unfinished).map_err(io_error("save a copy of", root))
 }
 
 fn finish(files: &StorePaths, unfinished: &Path) -> io::Result<PathBuf> {

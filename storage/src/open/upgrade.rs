@@ -88,7 +88,7 @@ pub(super) fn upgrade(
     recovery_mode: RecoveryMode,
     on_progress: &dyn Fn(),
 ) -> Result<(), UpgradeError> {
-    tracing::info!(path = %files.root.display(), format, "the store is brought to today's format");
+    tracing::info!(path = %files.root.display(), format, "upgrading the store to the current format");
     let unfinished = StorePaths {
         root: files.upgrading(),
     };

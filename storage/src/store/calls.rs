@@ -208,7 +208,7 @@ impl Store {
     pub fn update_connections(&self, connections: Vec<RowChange>) -> Reply<'_, ()> {
         self.apply_changes(
             TableKind::Connection,
-            ("key of a stay", "stay"),
+            ("connection record key", "connection record"),
             connections,
             true,
         )

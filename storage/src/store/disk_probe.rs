@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(wait_for_result(&mut disk), ProbeResult::Succeeded);
         assert_eq!(wait_for_result(&mut disk), ProbeResult::Succeeded);
         disk.cancel();
-        assert_eq!(disk.poll(), ProbeResult::Pending, "it is asked anew");
+        assert_eq!(disk.poll(), ProbeResult::Pending, "a new probe is started");
         assert_eq!(wait_for_result(&mut disk), ProbeResult::Succeeded);
     }
 

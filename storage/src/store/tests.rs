@@ -105,7 +105,7 @@ async fn cancelled_write_is_still_applied() {
     let (_dir, store) = open();
     let release = block_storage_thread(&store).await;
     let put = tokio::time::timeout(Duration::ZERO, store.put_meta("k", vec![1]));
-    assert!(put.await.is_err(), "it is held up");
+    assert!(put.await.is_err(), "the storage thread is blocked");
     drop(release);
     assert_eq!(store.meta("k").await, Ok(Some(vec![1])));
 }
@@ -130,7 +130,7 @@ async fn stalled_thread_fails_calls_until_it_resumes() {
         "{waited:?}"
     );
     assert_eq!(store.meta("k").await, Err(StoreError::Stalled));
-    assert!(matches!(store.health(), Health::Stalled(message) if message.contains("not moved")));
+    assert!(matches!(store.health(), Health::Stalled(message) if message.contains("no progress")));
 
     drop(release);
     while store.meta("k").await == Err(StoreError::Stalled) {
@@ -150,7 +150,7 @@ async fn stall_with_healthy_disk_needs_restart() {
     // Late watchdog checks extend the time.
     assert!(
         (9..20).contains(&took.as_secs()),
-        "it was given up after {took:?}"
+        "a restart was requested after {took:?}"
     );
     assert!(
         matches!(store.health(), Health::Stalled(message) if message.contains("only a restart"))

@@ -111,7 +111,7 @@ pub(crate) fn run(opened: OpenedStore, jobs: &Receiver<Job>) {
         }
     }
     if let Err(error) = thread.close(false) {
-        tracing::error!(%error, "storage was dropped without being closed, and its flush failed");
+        tracing::error!(%error, "the store was dropped without being closed, and its final flush failed");
     }
 }
 
@@ -209,7 +209,7 @@ impl StorageThread {
                 self.health.set_free_bytes(free);
                 self.log_disk_space(free);
             }
-            Err(error) => tracing::warn!(%error, "cannot read how much disk is free"),
+            Err(error) => tracing::warn!(%error, "failed to read the free disk space"),
         }
     }
 
@@ -221,11 +221,11 @@ impl StorageThread {
             tracing::error!(
                 free,
                 needed,
-                "the disk is nearly full: only removals are taken"
+                "the disk is nearly full; only removals are accepted"
             );
         } else if self.logged_disk_full && free >= needed.saturating_add(needed / 4) {
             self.logged_disk_full = false;
-            tracing::info!(free, "there is room on the disk again: writes are taken");
+            tracing::info!(free, "disk space is available again; writes are accepted");
         }
     }
 

@@ -140,20 +140,22 @@ impl Watchdog {
 
 fn log_diagnosis(diagnosis: &Diagnosis, fault: Option<StorageFault<'_>>, serves_reads: bool) {
     match diagnosis {
-        Diagnosis::Healthy => tracing::info!("storage moves again"),
+        Diagnosis::Healthy => tracing::info!("storage has recovered"),
         // The failure was already logged when it happened.
         Diagnosis::Undetermined if matches!(fault, Some(StorageFault::Failed(_))) => {}
         Diagnosis::Undetermined if serves_reads => tracing::error!(
-            "storage cannot write; what must be kept is refused until it can, what is only read is answered"
+            "storage cannot write; durable writes are rejected until it can, and reads are still \
+             served"
         ),
         Diagnosis::Undetermined => {
-            tracing::error!("storage is stuck; calls are refused until it moves")
+            tracing::error!("storage is stuck; calls are rejected until it recovers")
         }
         Diagnosis::DiskFault(why) => tracing::error!(
-            "storage does not work and its disk {why}: a restart would not help, so the node stays"
+            "storage is not working and its disk {why}; a restart would not help, so the node \
+             keeps running"
         ),
         Diagnosis::NeedsRestart => {
-            tracing::error!("storage does not work though its disk does: only a restart helps");
+            tracing::error!("storage is not working although its disk is; only a restart helps");
         }
     }
 }

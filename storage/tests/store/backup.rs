@@ -147,7 +147,7 @@ async fn restore_keeps_everything_except_history_and_node_identity() {
     assert_eq!(reopened.mongo_session("d").await, Ok(None));
     let swept = reopened.sweep(1 << 51, 100).await.unwrap();
     let found = (swept.sessions, swept.counters, swept.mongo_sessions);
-    assert_eq!(found, (1, 1, 0), "it is known when each of them ends");
+    assert_eq!(found, (1, 1, 0), "the expiry index must be restored");
     reopened.close().await.unwrap();
     store.close().await.unwrap();
 }

@@ -55,7 +55,11 @@ async fn session_cache_matches_stored_sessions() {
     store.put_session(session("d", "ann", 10)).await.unwrap();
     let store = dir.reopen(store).await;
     assert_eq!(store.cached_session("d"), Some(session("d", "ann", 10)));
-    assert_eq!(store.cached_session("c"), None, "it was removed");
+    assert_eq!(
+        store.cached_session("c"),
+        None,
+        "a deleted session must not be cached"
+    );
     store.delete_session("d").await.unwrap();
     assert_eq!(store.cached_session("d"), None);
 }
@@ -81,7 +85,10 @@ async fn session_cache_preloads_latest_expiring_sessions() {
     let is_recent = |it| store.cached_session(&nth(it).id) == Some(nth(it));
     // Which of the last sessions fit into the cache is random.
     assert!((0..28_000).all(is_recent));
-    assert!(!is_recent(SESSION_COUNT - 1), "nobody has asked yet");
+    assert!(
+        !is_recent(SESSION_COUNT - 1),
+        "must not be cached before its first lookup"
+    );
     store.session(&nth(SESSION_COUNT - 1).id).await.unwrap();
     assert!(is_recent(SESSION_COUNT - 1));
 }
@@ -91,7 +98,10 @@ async fn reassigned_session_is_removed_from_old_user() {
     let (_dir, store) = StoreDir::with_open_store();
     let anns = store.put_session(session("s", "ann", 10)).await.unwrap();
     let bobs = store.put_session(session("s", "bob", 20)).await.unwrap();
-    assert!(bobs.created_ms > anns.created_ms, "the later one counts");
+    assert!(
+        bobs.created_ms > anns.created_ms,
+        "the reassigned session must be newer"
+    );
     assert_eq!(store.sessions_of("ann").await, Ok(vec![]));
     assert_eq!(store.sessions_of("bob").await, Ok(vec![bobs]));
     assert_eq!(store.merge_session(anns).await, Ok(false));
@@ -247,7 +257,7 @@ async fn counters_expire_at_last_saved_expiry() {
     assert_eq!(
         store.sweep(20, 10).await,
         Ok(SweepStats::default()),
-        "extended, so not yet"
+        "an extended counter must not expire yet"
     );
     assert_eq!(
         store.counters().await,
@@ -257,13 +267,13 @@ async fn counters_expire_at_last_saved_expiry() {
     assert_eq!(
         store.sweep(25, 10).await.unwrap().counters,
         1,
-        "shortened, so already"
+        "a shortened counter must expire early"
     );
     assert_eq!(store.counters().await, Ok(vec![]));
     assert_eq!(
         store.sweep(u64::MAX, 10).await,
         Ok(SweepStats::default()),
-        "no index row is left"
+        "the expiry index must be empty"
     );
 }
 
@@ -277,7 +287,7 @@ async fn sweep_stops_at_limit_and_reports_more() {
     assert_eq!((first.counters, first.has_more), (3, true));
     let left = store.counters().await.unwrap();
     let keys: Vec<_> = left.into_iter().map(|(key, _)| key).collect();
-    assert_eq!(keys, [[3], [4]], "the oldest go first");
+    assert_eq!(keys, [[3], [4]], "the oldest rows must be swept first");
     let second = store.sweep(10, 3).await.unwrap();
     assert_eq!((second.counters, second.has_more), (2, false));
 }
@@ -378,6 +388,6 @@ async fn mongo_session_is_cached_until_expired_or_removed() {
     let swept = store.sweep(30 * 24 * 60 * 60 * 1_000, 10).await.unwrap();
     assert_eq!(
         swept.mongo_sessions, 1,
-        "one without an end is not known for ever"
+        "a session without expiry must still be evicted"
     );
 }

@@ -47,7 +47,7 @@ impl ChildProcess {
             .args([
                 "--ignored",
                 "--exact",
-                "child::plays_a_role",
+                "child::child_main",
                 "--nocapture",
                 "--quiet",
             ])
@@ -102,7 +102,7 @@ impl Drop for ChildProcess {
 }
 
 #[test]
-#[ignore = "what children run; not a test"]
+#[ignore = "entry point for child processes; not a test"]
 fn child_main() {
     let (Ok(role), Ok(path)) = (std::env::var(ROLE_ENV), std::env::var(STORE_PATH_ENV)) else {
         return;
@@ -123,7 +123,7 @@ fn child_main() {
             "write" => write_forever(config).await,
             "write batches" => write_batches(config).await,
             "fill" => fill_disk(config).await,
-            other => panic!("no role {other}"),
+            other => panic!("unknown role {other}"),
         }
     });
 }

@@ -83,7 +83,7 @@ async fn truncated_snapshot_is_quarantined_and_rebuilt_from_log() {
     assert_eq!(dir.quarantine_copies(), std::slice::from_ref(&quarantined));
     assert!(!unfinished.exists() && quarantined.join("sled/db").exists());
     let copy = fs::metadata(quarantined.join("sled").join(file_name(&snapshot)));
-    assert_eq!(copy.unwrap().len(), len, "kept as it was found");
+    assert_eq!(copy.unwrap().len(), len, "the copy must be unmodified");
     // Both directories contain session ids and password hashes.
     for path in [dir.path(), quarantined] {
         let mode = fs::metadata(path).unwrap().permissions().mode();
@@ -162,8 +162,12 @@ async fn garbage_log_fails_every_open_and_is_copied_once() {
             .next_line()
             .unwrap();
         assert!(output.contains("is damaged"), "{output}");
-        assert!(output.contains("to begin empty"), "{output}");
-        assert_eq!(dir.quarantine_copies().len(), 1, "one copy of one damage");
+        assert!(output.contains("to start empty"), "{output}");
+        assert_eq!(
+            dir.quarantine_copies().len(),
+            1,
+            "the same damage must be copied only once"
+        );
     }
 }
 
@@ -187,7 +191,7 @@ async fn corrupt_log_page_is_reported_unless_no_rows_are_lost() {
             assert!(output.starts_with("OpenReport"), "{output}");
             let rows = opening.next_line().unwrap();
             assert!(
-                rows == format!("rows {ROWS}") || rows.starts_with("Failed") || rows == "Stuck",
+                rows == format!("rows {ROWS}") || rows.starts_with("Failed") || rows == "Stalled",
                 "{rows}"
             );
         }
@@ -210,7 +214,7 @@ async fn hanging_open_times_out() {
     let error = Store::open(config).err().unwrap();
     assert!(
         matches!(error, OpenError::Locked { .. }),
-        "the thread that hangs keeps the lock: {error}"
+        "the hung thread must still hold the lock: {error}"
     );
     assert!(dir.quarantine_copies().is_empty());
 }
@@ -227,7 +231,7 @@ async fn store_with_lost_data_is_not_treated_as_fresh() {
                 fs::remove_dir_all(sled).unwrap();
                 sled::open(sled).unwrap().flush().unwrap();
             },
-            "the rows that it had are gone",
+            "the store is empty but had rows before",
         ),
     ];
     for (lose, expected) in losses {

@@ -90,7 +90,7 @@ async fn os_write_error_fails_store_without_crashing() {
     let entries = store.load_log().await.unwrap().entries;
     assert!(
         entries.len() >= written,
-        "{written} were acknowledged, {} are there",
+        "{written} writes were acknowledged, but only {} are stored",
         entries.len()
     );
     store.put_meta("k", vec![1]).await.unwrap();

@@ -48,7 +48,7 @@ async fn batch_is_atomic_across_kill() {
         assert_eq!(
             entries.len() % BATCH_ENTRIES,
             0,
-            "of {} entries",
+            "partial batch among {} entries",
             entries.len()
         );
         store.close().await.unwrap();
@@ -83,19 +83,23 @@ async fn assert_acked_writes_exist(dir: &StoreDir, acknowledged: &BTreeMap<u8, B
             Some(&end) >= acknowledged.last(),
             "slot {slot} ends at {end}"
         );
-        assert_eq!(stored, (0..=end).collect::<Vec<_>>(), "no gap");
+        assert_eq!(
+            stored,
+            (0..=end).collect::<Vec<_>>(),
+            "the log must have no gaps"
+        );
         let state = dump.state.iter().find(|(key, _)| key == &[*slot]).unwrap();
         assert_eq!(
             state.1,
             end.to_be_bytes(),
-            "the state is of the same batch as the entry"
+            "state and entry must come from the same batch"
         );
         let sessions = store.sessions_of(&format!("user-{slot}")).await.unwrap();
         let ids: BTreeSet<_> = sessions.into_iter().map(|session| session.id).collect();
         for seq in acknowledged {
             assert!(
                 ids.contains(&format!("{slot}-{seq}")),
-                "session {slot}-{seq} is gone"
+                "session {slot}-{seq} is missing"
             );
         }
     }

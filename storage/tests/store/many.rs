@@ -94,7 +94,10 @@ async fn background_load(store: Store, stop: Arc<AtomicBool>) {
             store.put_user(user, 1).await.unwrap();
         }
         let waited = started.elapsed();
-        assert!(waited < MAX_CALL_LATENCY, "somebody waited for {waited:?}");
+        assert!(
+            waited < MAX_CALL_LATENCY,
+            "background calls stalled for {waited:?}"
+        );
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -158,6 +161,10 @@ async fn session_churn_does_not_stall_calls_or_grow_disk() {
         assert!(size <= max_size, "{size} bytes in round {round}");
     }
     let store = dir.open();
-    assert_eq!(count_sessions(&store).await, 1, "its own");
+    assert_eq!(
+        count_sessions(&store).await,
+        1,
+        "only the background session must remain"
+    );
     store.close().await.unwrap();
 }

@@ -24,7 +24,7 @@ fn calls_succeed_after_process_is_suspended() {
     while resumed_at.elapsed() < OBSERVATION_PERIOD {
         assert!(
             writer.next_line().is_some(),
-            "refused after {written} writes"
+            "the writer failed after {written} writes"
         );
         written += 1;
     }

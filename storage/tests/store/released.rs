@@ -24,7 +24,7 @@ async fn assert_fixture_contents(store: &Store, fixture: &Path) {
     let sessions = manifest["sessions"].as_array().unwrap();
     for session in sessions {
         let found = store.session(session["sessionID"].as_str().unwrap());
-        let found = found.await.unwrap().expect("the session is there");
+        let found = found.await.unwrap().expect("session is missing");
         assert_eq!(session["userId"], found.user);
         assert!(
             store

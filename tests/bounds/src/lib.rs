@@ -42,12 +42,12 @@ pub fn assert_memory_bound_with_base<T>(
     let run = || value = Some(catch_unwind(AssertUnwindSafe(read)));
     let peak_bytes = allocation_counter::measure(run).bytes_max;
     let value = value
-        .expect("it has run")
+        .expect("the closure was called")
         .unwrap_or_else(|panic| resume_unwind(panic));
     let allowed = (factor * input.len() + base_bytes) as u64;
     assert!(
         peak_bytes <= allowed,
-        "{peak_bytes} bytes of memory for {} of input, of which {allowed} are allowed",
+        "allocated {peak_bytes} bytes for {} bytes of input; the limit is {allowed}",
         input.len()
     );
     value

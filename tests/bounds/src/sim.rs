@@ -18,7 +18,10 @@ impl SimRng {
     }
 
     /// Returns the next random number.
-    #[expect(clippy::should_implement_trait, reason = "it never ends")]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "the sequence is infinite, so there is no `Option`"
+    )]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -71,7 +74,11 @@ macro_rules! sim_stats {
 
 /// Reads a number from an environment variable, or returns `default` if it is unset.
 pub fn env_u64(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().expect("it is a number"))
+    std::env::var(name).map_or(default, |value| {
+        value
+            .parse()
+            .expect("environment variable must be a number")
+    })
 }
 
 /// Returns the seeds to run. `TIDINGS_SIM_FIRST` and `TIDINGS_SIM_SEEDS` override the first seed
@@ -99,7 +106,7 @@ pub fn run_seeds<Stats: Default + Send>(
                         return;
                     }
                     match run(seed) {
-                        Ok(one) => add(&mut all.lock().expect("no other has failed"), &one),
+                        Ok(one) => add(&mut all.lock().expect("another simulation panicked"), &one),
                         Err(error) => {
                             panic!("TIDINGS_SIM_FIRST={seed} TIDINGS_SIM_SEEDS=1: {error}")
                         }
@@ -108,5 +115,5 @@ pub fn run_seeds<Stats: Default + Send>(
             });
         }
     });
-    all.into_inner().expect("none has failed")
+    all.into_inner().expect("a simulation panicked")
 }

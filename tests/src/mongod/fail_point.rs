@@ -30,7 +30,7 @@ impl FailPoint {
 
     /// Delays the commands by `delay`.
     pub fn with_delay(mut self, delay: Duration) -> FailPoint {
-        let delay = i64::try_from(delay.as_millis()).expect("a delay is short");
+        let delay = i64::try_from(delay.as_millis()).expect("delay is too long");
         self.data.insert("blockConnection", true);
         self.data.insert("blockTimeMS", delay);
         self
@@ -63,9 +63,9 @@ impl Mongod {
         let mut command = doc! { "configureFailPoint": "failCommand" };
         command.extend(options);
         let admin = self.direct_connection().await;
-        let result = with_timeout("a fail point is set", async {
+        let result = with_timeout("the fail point is configured", async {
             admin.run_command(command).await
         });
-        result.await.expect("a fail point can be set");
+        result.await.expect("failed to configure the fail point");
     }
 }

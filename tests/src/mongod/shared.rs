@@ -71,7 +71,7 @@ async fn start() -> SharedServer {
         let (hosts, options) = uri.split_once('?').unwrap_or((&uri, ""));
         let hosts = hosts.trim_end_matches('/').to_owned();
         let options = format!("?{options}");
-        eprintln!("MongoDB for the tests is that of MONGODB_TEST_URI");
+        eprintln!("using the MongoDB server in MONGODB_TEST_URI");
         return SharedServer {
             uri: (hosts, options),
             _supervisor: None,
@@ -85,7 +85,7 @@ async fn start() -> SharedServer {
         ..STANDALONE
     };
     let server = command(kind, port, &dir);
-    eprintln!("MongoDB for the tests is {:?}", super::binary());
+    eprintln!("using the MongoDB binary {:?}", super::binary());
     let supervisor = Command::new("sh")
         .args(["-c", SUPERVISOR_SCRIPT, "sh"])
         .arg(&dir)
@@ -93,23 +93,26 @@ async fn start() -> SharedServer {
         .args(server.get_args())
         .stdin(Stdio::piped())
         .spawn()
-        .expect("a shell can be started");
+        .expect("failed to start the supervisor shell");
     let started_at = Instant::now();
     let log = dir.join("log");
     while !std::fs::read_to_string(&log).is_ok_and(|log| log.contains(LISTENING_LOG_LINE)) {
         let log = log.display();
-        assert!(started_at.elapsed() < super::START_TIMEOUT, "see {log}");
+        assert!(
+            started_at.elapsed() < super::START_TIMEOUT,
+            "mongod did not start; see {log}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let address = format!("127.0.0.1:{port}");
     let admin = client(&format!("mongodb://{address}/?directConnection=true")).await;
     let admin = admin.database("admin");
     with_timeout(
-        "a replica set is made",
+        "the replica set is initiated",
         initiate(&admin, vec![doc! { "_id": 0, "host": &address }]),
     )
     .await;
-    eventually("it is the primary", async || is_primary(&admin).await).await;
+    eventually("the server is primary", async || is_primary(&admin).await).await;
     SharedServer {
         uri: (
             format!("mongodb://{address}"),

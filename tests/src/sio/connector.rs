@@ -125,8 +125,8 @@ impl Connector {
     pub async fn upgrade_error(&self) -> UpgradeError {
         match self.connect().await {
             Err(ConnectFailure::UpgradeRejected(upgrade_error)) => upgrade_error,
-            Err(other) => panic!("a refusal was due, came {other:?}"),
-            Ok(_) => panic!("a refusal was due, but it connected"),
+            Err(other) => panic!("expected the upgrade to be rejected, got {other:?}"),
+            Ok(_) => panic!("expected the upgrade to be rejected, but the client connected"),
         }
     }
 
@@ -134,8 +134,8 @@ impl Connector {
     pub async fn connect_error(&self) -> Value {
         match self.connect().await {
             Err(ConnectFailure::ConnectError(error)) => error,
-            Err(other) => panic!("a CONNECT_ERROR was due, came {other:?}"),
-            Ok(_) => panic!("a CONNECT_ERROR was due, but it connected"),
+            Err(other) => panic!("expected CONNECT_ERROR, got {other:?}"),
+            Ok(_) => panic!("expected CONNECT_ERROR, but the client connected"),
         }
     }
 }

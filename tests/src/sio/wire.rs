@@ -58,7 +58,7 @@ pub(super) fn event_payload(name: &str, args: Value) -> Value {
 pub(super) fn into_array(value: Value) -> Vec<Value> {
     match value {
         Value::Array(items) => items,
-        other => panic!("an array was due: {other}"),
+        other => panic!("expected an array, got {other}"),
     }
 }
 

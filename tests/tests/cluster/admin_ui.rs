@@ -18,7 +18,7 @@ fn settings() -> [(&'static str, Value); 4] {
 
 async fn connect_admin(node: &RunningNode, auth: Value) -> SioClient {
     let connecting = node.client().namespace("/admin").auth(auth);
-    connecting.connect().await.expect("the login is good")
+    connecting.connect().await.expect("admin login failed")
 }
 
 /// Waits for an event called `name` whose arguments satisfy `predicate`, and returns them.

@@ -54,14 +54,18 @@ async fn proxied_websocket(owner: &RunningNode, proxy: &RunningNode) -> EngineWs
 async fn upgrade(session: &EnginePolling, ws: &mut EngineWs) {
     ws.send("2probe").await;
     assert_eq!(ws.text().await, "3probe");
-    assert_eq!(session.poll().await, ["6"], "the client can let polling go");
+    assert_eq!(
+        session.poll().await,
+        ["6"],
+        "the pending poll must be released with a noop"
+    );
     ws.send("5").await;
 }
 
 async fn assert_upgrade_rejected(session: &EnginePolling, proxy: &RunningNode) {
     let query = session.upgrade_query();
     let upgraded = EngineWs::try_connect(proxy.public(), PATH, &query, &[]).await;
-    let refused = upgraded.err().expect("there is nothing to upgrade");
+    let refused = upgraded.err().expect("the upgrade must be rejected");
     assert_eq!(
         (refused.status, &*refused.body),
         (400, "Session ID unknown")
@@ -106,7 +110,7 @@ mod requests {
             .with_address(there)
             .send(&[r#"421["subscribe:news",{"topic":"B"}]"#])
             .await;
-        let response = waiting.response().await.expect("it is answered");
+        let response = waiting.response().await.expect("no response to the poll");
         assert!(response.text().starts_with("431["), "{response:?}");
 
         let headers = |response: tidings_tests::raw_http::Response| -> Vec<String> {
@@ -142,7 +146,7 @@ mod requests {
         assert_eq!(
             header_sets[..2],
             header_sets[2..],
-            "one cannot tell by the headers"
+            "proxied and direct responses must have the same headers"
         );
     }
 
@@ -175,7 +179,7 @@ mod requests {
         let waiting = session.start_get().await;
         tokio::time::sleep(Duration::from_millis(200)).await;
         drop(waiting);
-        eventually("the holder lets it go", async || {
+        eventually("the owner closes the session", async || {
             local_socket_count(&nodes["a"]).await == 0
         })
         .await;
@@ -189,10 +193,10 @@ mod requests {
         tokio::time::sleep(Duration::from_millis(200)).await;
         nodes["a"].kill9();
         let killed = Instant::now();
-        let response = waiting.response().await.expect("it is answered");
+        let response = waiting.response().await.expect("no response to the poll");
         assert!([400, 503].contains(&response.status), "{response:?}");
         assert_within(FAILURE_DETECTION_LIMIT, killed);
-        eventually("it is known to be gone", async || {
+        eventually("the session is reported as unknown", async || {
             let requested_at = Instant::now();
             let response = session.get().await;
             assert!(requested_at.elapsed() < Duration::from_secs(1));
@@ -274,7 +278,7 @@ mod websockets {
         let mut leaving = proxied_websocket(&nodes["a"], &nodes["b"]).await;
         assert_eq!(local_socket_count(&nodes["a"]).await, 2);
         dropped.drop_connection();
-        eventually("the holder lets it go", async || {
+        eventually("the owner closes the socket", async || {
             local_socket_count(&nodes["a"]).await == 1
         })
         .await;
@@ -286,10 +290,10 @@ mod websockets {
     #[tokio::test]
     async fn tunnel_works_over_tls() {
         let certificate = Certificate::new();
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);
-            fs::write(&path, text).expect("it can be written");
+            fs::write(&path, text).expect("failed to write the file");
             path.to_str().expect("a path in UTF-8").to_owned()
         };
         let nodes = three_nodes()
@@ -302,7 +306,7 @@ mod websockets {
         let open = format!("{PATH}?EIO=4&transport=polling");
         let open = first.request("GET", &open, &[], b"").await;
         let open: Value = serde_json::from_str(&open.text()[1..]).expect("an open packet");
-        let sid = open["sid"].as_str().expect("it has a sid");
+        let sid = open["sid"].as_str().expect("open packet has no sid");
 
         let mut second = RawHttp::from_stream(stream(&nodes["b"]).await, "localhost");
         let target = format!("{PATH}?EIO=4&transport=polling&sid={sid}");
@@ -321,7 +325,7 @@ mod websockets {
         let query = format!("EIO=4&transport=websocket&sid={sid}");
         let over = stream(&nodes["b"]).await;
         let ws = EngineWs::from_stream(over, "localhost", PATH, &query, &[]).await;
-        let mut ws = ws.expect("the upgrade is taken");
+        let mut ws = ws.expect("upgrade failed");
         ws.send("2probe").await;
         assert_eq!(ws.text().await, "3probe");
         ws.send("5").await;
@@ -346,7 +350,7 @@ mod websockets {
         assert!(rest.is_empty());
         let query = session.upgrade_query();
         let ws = EngineWs::from_stream(stream, nodes["b"].public(), PATH, &query, &[]).await;
-        let mut ws = ws.expect("the upgrade is taken");
+        let mut ws = ws.expect("upgrade failed");
         upgrade(&session, &mut ws).await;
         assert_round_trip(&mut ws).await;
     }
@@ -384,13 +388,13 @@ mod websockets {
                 let expected_prefix = format!(r#"42["e",{n},"#);
                 assert!(
                     packet.starts_with(&expected_prefix),
-                    "{expected_prefix} was due, came {}",
+                    "expected {expected_prefix}, got {}",
                     &packet[..20]
                 );
             }
         };
         tokio::join!(emitting, reading);
-        eventually("the slow ones are gone", async || {
+        eventually("the slow readers are disconnected", async || {
             local_socket_count(&nodes["a"]).await == 1
         })
         .await;
@@ -412,7 +416,7 @@ mod nodes {
         wait_for_close_frame(&mut proxied_by_b).await;
         wait_for_close_frame(&mut owned_by_b).await;
         assert_within(FAILURE_DETECTION_LIMIT, killed);
-        eventually("the holder knows", async || {
+        eventually("the owner closes the socket", async || {
             local_socket_count(&nodes["a"]).await == 0
         })
         .await;
@@ -429,7 +433,7 @@ mod nodes {
         let started_at = Instant::now();
         nodes["b"].signal_term();
         wait_for_close_frame(&mut proxied_by_b).await;
-        let response = waiting.response().await.expect("it is answered");
+        let response = waiting.response().await.expect("no response to the poll");
         assert_eq!(
             (response.status, &response.json()["code"]),
             (503, &json!("shutting_down"))
@@ -437,7 +441,7 @@ mod nodes {
         let status = nodes["b"].wait_for_exit(Duration::from_secs(10)).await;
         assert!(status.success(), "{status}; its log:\n{}", nodes["b"].log());
         assert_within(Duration::from_secs(5), started_at);
-        eventually("the holder knows", async || {
+        eventually("the owner closes the sockets", async || {
             local_socket_count(&nodes["a"]).await == 0
         })
         .await;

@@ -56,7 +56,11 @@ mod first_subscriber {
         let value = (0..200).fold(json!("last"), |value, _| json!([value]));
         let emit = json!({"room": "price:x", "event": "price", "data": value});
         cluster["a"].emit(emit).await;
-        let mut bob = cluster["b"].client().open_engine().await.expect("it opens");
+        let mut bob = cluster["b"]
+            .client()
+            .open_engine()
+            .await
+            .expect("failed to open the connection");
         bob.send(r#"40{"userId":"bob"}"#).await;
         bob.text_skipping_pings().await;
         bob.send(r#"420["subscribe:prices",{"item":"x"}]"#).await;

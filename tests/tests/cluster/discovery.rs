@@ -21,9 +21,9 @@ struct Hosts {
 
 impl Hosts {
     fn new(count: usize) -> Self {
-        let file = || NamedTempFile::new().expect("a temporary file can be made");
+        let file = || NamedTempFile::new().expect("failed to create a temporary file");
         let nsswitch = file();
-        fs::write(&nsswitch, "hosts: files\n").expect("it can be written");
+        fs::write(&nsswitch, "hosts: files\n").expect("failed to write nsswitch.conf");
         Self {
             network: Network::of(count),
             hosts_file: file(),
@@ -36,7 +36,10 @@ impl Hosts {
         let mut ip = Command::new("ip");
         ip.args(["-n", self.network.namespace(host)]);
         let status = ip.args(arguments.split(' ')).status();
-        assert!(status.expect("ip runs").success(), "ip {arguments}");
+        assert!(
+            status.expect("failed to run ip").success(),
+            "ip {arguments}"
+        );
     }
 
     /// Replaces all addresses of a host with `address`.
@@ -55,7 +58,7 @@ impl Hosts {
             .iter()
             .map(|it| format!("{it} gateway.test\n"))
             .collect();
-        fs::write(&self.hosts_file, lines.concat()).expect("it can be written");
+        fs::write(&self.hosts_file, lines.concat()).expect("failed to write the hosts file");
     }
 
     /// Returns a builder for a replica on `host`. Replicas differ only in their host names.
@@ -180,7 +183,8 @@ async fn log_and_doctor_explain_unreachable_seeds() {
         .args(["doctor", "--data-dir"])
         .arg(node.data_dir())
         .output();
-    let findings = String::from_utf8(output.expect("it runs").stdout).expect("it is UTF-8");
+    let findings = String::from_utf8(output.expect("failed to run doctor").stdout)
+        .expect("output is not UTF-8");
     assert!(causes.iter().all(|it| findings.contains(it)), "{findings}");
     assert!(!findings.contains(CLUSTER_SECRET), "{findings}");
 }

@@ -59,7 +59,7 @@ async fn a_killed_node_is_routed_around_and_not_waited_for() {
     assert_eq!(rooms.get("unreachable"), None, "{rooms}");
     assert!(
         started_at.elapsed() < Duration::from_millis(500),
-        "an answer waited {:?} for the dead",
+        "the response waited {:?} for the dead node",
         started_at.elapsed()
     );
 }
@@ -78,7 +78,7 @@ async fn responses_list_unresponsive_node_as_unreachable() {
         async {
             let emitting = cluster["c"].api("POST", "/api/v1/emit", request);
             let acking = async {
-                let id = alice.expect("q").await.id.expect("an answer is wanted");
+                let id = alice.expect("q").await.id.expect("event has no ack id");
                 alice.ack(id, json!(["yes"])).await;
             };
             let ((status, response), ()) = tokio::join!(emitting, acking);
@@ -116,13 +116,13 @@ async fn assert_resyncs_after_freeze(time: Duration) {
     late.subscribe_news("meanwhile-2").await;
     assert!(
         acked.elapsed() < Duration::from_secs(1),
-        "a subscribe waited {:?} for a node that is known to be gone",
+        "a subscribe waited {:?} for a node that is known to be dead",
         acked.elapsed()
     );
     tokio::time::sleep(time.saturating_sub(frozen_at.elapsed())).await;
     cluster["c"].thaw();
     let elapsed = cluster.wait_for_sync().await;
-    eprintln!("in step {elapsed:?} after it went on");
+    eprintln!("in sync {elapsed:?} after resuming");
     assert!(elapsed < CONVERGENCE_LIMIT, "{elapsed:?}");
     cluster["c"].emit_to_room("news:meanwhile", "e", 1).await;
     late.expect("e").await;
@@ -169,7 +169,7 @@ async fn graceful_leave_is_detected_immediately() {
         cluster.wait_for_peer_liveness(name, "c", false).await;
     }
     eprintln!(
-        "it ended after {ended:?}, was gone after {:?}",
+        "exited after {ended:?}, detected after {:?}",
         term_sent_at.elapsed()
     );
     assert!(

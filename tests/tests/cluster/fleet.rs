@@ -43,7 +43,7 @@ impl Fleet {
             clients: None,
             next_netns_index: 0,
             key: new_key(),
-            dir: tempfile::tempdir().expect("a temporary directory can be made"),
+            dir: tempfile::tempdir().expect("failed to create a temporary directory"),
             network: Network::of(capacity),
         }
     }
@@ -64,7 +64,7 @@ impl Fleet {
     pub(super) fn use_program(&self, program: &std::path::Path) {
         let link = self.path("tidings");
         let _ = fs::remove_file(&link);
-        std::os::unix::fs::symlink(program, link).expect("a link can be made");
+        std::os::unix::fs::symlink(program, link).expect("failed to create the symlink");
     }
 
     /// Returns the namespace index and builder for the next replica. Only its name and address are
@@ -120,7 +120,7 @@ impl Fleet {
         let indices = running.chain(nodes.iter().map(|(netns_index, _)| *netns_index));
         let line = |netns_index| format!("{} gateway.test\n", self.network.address(netns_index));
         fs::write(self.path("hosts"), indices.map(line).collect::<String>())
-            .expect("the hosts file can be written");
+            .expect("failed to write the hosts file");
         let launched = nodes.into_iter().map(|(netns_index, node)| {
             let node = node.launch();
             Replica { node, netns_index }
@@ -215,7 +215,7 @@ impl Fleet {
                     .iter_mut()
                     .for_each(|view| view["slots"] = Value::Null);
                 let log = self.replicas[0].node.log();
-                panic!("not within {SETTLE_TIMEOUT:?}: {what}: {views:#?}\n{log}");
+                panic!("timed out after {SETTLE_TIMEOUT:?} waiting for: {what}: {views:#?}\n{log}");
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
@@ -247,7 +247,7 @@ impl Fleet {
 
     /// Stops the clients, asserts the delivery invariants, and returns the clients' statistics.
     pub(super) async fn audit(&mut self) -> Value {
-        let mut clients = self.clients.take().expect("the clients were started");
+        let mut clients = self.clients.take().expect("clients were not started");
         clients.send_line("END").await;
         let result: Value =
             serde_json::from_str(&clients.wait_for_line("RESULT").await).expect("JSON");

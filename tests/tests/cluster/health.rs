@@ -61,7 +61,7 @@ async fn new_node_is_live_but_not_ready_until_joined() {
     let handshake = RawHttp::get(&public, "/socket.io/?EIO=4&transport=polling").await;
     assert_eq!(handshake.status, 503);
     let slots = first.run_ok(&["cluster", "slots", "--json"], "");
-    let slots: Value = serde_json::from_str(&slots).expect("it is JSON");
+    let slots: Value = serde_json::from_str(&slots).expect("invalid JSON");
     assert_eq!(slots["figures"]["ownedSlots"], 0.0);
 
     let _second = replica("b", &other).start().await;
@@ -78,7 +78,10 @@ async fn a_joining_node_whose_storage_hangs_is_not_alive_and_exits() {
         .config("cluster.seeds", json!([seed]))
         .config("listen.private", private.as_str())
         .launch();
-    eventually("it waits", async || node.log().contains("no answer")).await;
+    eventually("the node waits for its seed", async || {
+        node.log().contains("no answer")
+    })
+    .await;
     let id = node.id().to_string();
     let holder = Script::python("hold_thread.py").args([&*id, "tidings-store"]);
     let mut holder = holder.start();

@@ -9,7 +9,7 @@ async fn single_node() -> RunningCluster {
 }
 
 async fn wait_for_log(node: &RunningNode, text: &str) {
-    eventually(&format!("the log says {text:?}"), async || {
+    eventually(&format!("the log contains {text:?}"), async || {
         node.log().contains(text)
     })
     .await;
@@ -31,7 +31,7 @@ async fn assert_no_peer_admitted(cluster: &RunningCluster) {
 async fn expect_key_rejected(node: &RunningNode) -> Value {
     wait_for_log(node, "all nodes need the same cluster.key").await;
     let status = node.run_ok(&["cluster", "status", "--json"], "");
-    let status: Value = serde_json::from_str(&status).expect("it is JSON");
+    let status: Value = serde_json::from_str(&status).expect("invalid JSON");
     assert_eq!(status["peers"], json!([]), "{status:#}");
     assert_eq!(status["node"]["state"], "joining", "{status:#}");
     status
@@ -55,7 +55,7 @@ async fn node_with_wrong_cluster_name_is_rejected() {
     let other = cluster.new_member("b").config("cluster.name", "elsewhere");
     let other = other.launch();
     wait_for_log(&cluster["a"], "a node was refused").await;
-    wait_for_log(&other, "turned away").await;
+    wait_for_log(&other, "rejected this one").await;
     assert_no_peer_admitted(&cluster).await;
 }
 
@@ -64,7 +64,7 @@ async fn duplicate_node_name_is_rejected_and_logged() {
     let cluster = Cluster::of(["a", "b"]).start().await;
     let mut bob = cluster["b"].news_subscriber("bob", "x").await;
     let second = cluster.new_member("b").launch();
-    wait_for_log(&second, "turned away").await;
+    wait_for_log(&second, "rejected this one").await;
     wait_for_log(&cluster["a"], "a node was refused").await;
     assert!(
         !second.log().contains("version="),
@@ -84,7 +84,7 @@ async fn duplicate_node_name_is_rejected_and_logged() {
 async fn node_name_is_reusable_after_owner_dies() {
     let mut cluster = Cluster::of(["a", "b"]).start().await;
     let mut second = cluster.new_member("b").launch();
-    wait_for_log(&second, "turned away").await;
+    wait_for_log(&second, "rejected this one").await;
     cluster["b"].kill9();
     second.wait_until_listening().await;
     let mut ben = second.news_subscriber("ben", "x").await;

@@ -12,7 +12,7 @@ const NODE_COUNT: usize = 3;
 /// Starts a cluster of three conformance servers.
 async fn three_servers(dir: &Path) -> Vec<ConformanceServer> {
     let key = dir.join("cluster.key");
-    std::fs::write(&key, new_key()).expect("the test's folder can be written");
+    std::fs::write(&key, new_key()).expect("failed to write the cluster key");
     let addresses: Vec<String> = (0..NODE_COUNT).map(|_| port::address()).collect();
     let nodes = addresses.iter().enumerate().map(|(n, address)| {
         let file = dir.join(format!("node-{n}.toml"));
@@ -21,7 +21,7 @@ async fn three_servers(dir: &Path) -> Vec<ConformanceServer> {
              [cluster]\nkey = {key:?}\nlisten = {address:?}\nseeds = {addresses:?}\n",
             dir.join(format!("data-{n}"))
         );
-        std::fs::write(&file, config).expect("the test's folder can be written");
+        std::fs::write(&file, config).expect("failed to write the configuration");
         async move {
             let file = file.to_str().expect("a path in UTF-8");
             ConformanceServer::start_with(Profile::Kit, &["--config", file]).await
@@ -31,7 +31,7 @@ async fn three_servers(dir: &Path) -> Vec<ConformanceServer> {
 }
 
 async fn run_driver(transports: &str) {
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let servers = three_servers(dir.path()).await;
     let mut script = Script::node("kit-cluster.mjs").args(["--transports", transports]);
     for server in &servers {

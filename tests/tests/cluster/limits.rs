@@ -50,7 +50,7 @@ async fn slow_user_across_nodes_gets_exactly_the_limit() {
     let mut bob = connect_to_each_node(&cluster, "bob").await;
     assert!(
         is_event_allowed(&mut bob[2]).await,
-        "others are not concerned"
+        "other users must be unaffected"
     );
 }
 
@@ -75,14 +75,14 @@ async fn concurrent_burst_overshoots_limit_by_bounded_amount() {
         });
     let mut passed = 0;
     for client in hammered.collect::<Vec<_>>() {
-        passed += client.await.expect("a client that counts");
+        passed += client.await.expect("client task failed");
     }
     // Three independent nodes would allow 300.
     let bound = LIMIT + 3 * (COUNTER_SYNC_DELAY.as_millis() / EVENT_INTERVAL.as_millis()) as usize;
-    println!("{passed} of {LIMIT} passed, {bound} might");
+    println!("{passed} events passed; the limit is {LIMIT}, the bound {bound}");
     assert!(
         (LIMIT..=bound).contains(&passed),
-        "{passed} passed, {bound} may"
+        "{passed} events passed; the bound is {bound}"
     );
 }
 
@@ -143,7 +143,7 @@ mod subscriptions {
         let first = clients.remove(0);
         first.disconnect().await;
         let [second, third] = &mut clients[..] else {
-            panic!("two are left")
+            panic!("expected two clients")
         };
         tokio::time::sleep(COUNTER_SYNC_DELAY).await;
         assert_eq!(try_subscribe(second, "D").await, None);

@@ -147,7 +147,7 @@ async fn a_clone_joins_under_a_new_id() {
     copy.arg("-a")
         .arg(original.data_dir())
         .arg(clone.data_dir());
-    assert!(copy.status().expect("cp runs").success());
+    assert!(copy.status().expect("failed to run cp").success());
     original.start_again().await;
     fleet.start(vec![(place, clone)]).await;
     fleet.wait_until_settled().await;
@@ -231,7 +231,7 @@ async fn a_minority_refuses_emits_if_a_quorum_is_required() {
     let cluster = Cluster::of(["a", "b"]).config("cluster.require_quorum", true);
     let mut cluster = start_with_roster(cluster).await;
     cluster["b"].kill9();
-    eventually("it owns all slots", async || {
+    eventually("the remaining node owns all slots", async || {
         cluster["a"].slots().await["figures"]["underCopiedSlots"] == 256.0
     })
     .await;
@@ -259,7 +259,7 @@ async fn separately_founded_clusters_merge_into_older() {
     let d = separate_node("d", json!([c.cluster_address()]))
         .start()
         .await;
-    eventually("they agree on a roster", async || {
+    eventually("the separate nodes agree on a roster", async || {
         d.slots().await["rosterVersion"] != 0
     })
     .await;

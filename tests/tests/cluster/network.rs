@@ -74,7 +74,9 @@ async fn assert_resyncs_after_isolation(time: Duration) {
     tokio::time::sleep(time.saturating_sub(started_at.elapsed())).await;
     network.heal();
     let elapsed = cluster.wait_for_sync().await;
-    eprintln!("cut off for {time:?}: noticed after {noticed:?}, in step {elapsed:?} after");
+    eprintln!(
+        "isolated for {time:?}: detected after {noticed:?}, in sync {elapsed:?} after healing"
+    );
     assert!(elapsed < CONVERGENCE_LIMIT, "{elapsed:?}");
     clients.push(cluster["b"].news_subscriber("again", "x").await);
     assert_emits_reach_all_nodes(&cluster, &mut clients).await;

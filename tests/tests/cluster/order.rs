@@ -41,7 +41,7 @@ async fn receive_round(client: &mut SioClient, round: usize, sent_at: Instant) -
         if n % 2 == 1 && !earlier {
             assert!(
                 sent_at.elapsed() >= ORDERING_WAIT,
-                "{n} came after {received:?} only"
+                "event {n} overtook without waiting; received so far: {received:?}"
             );
             is_in_order = false;
         }

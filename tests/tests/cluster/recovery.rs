@@ -28,7 +28,10 @@ async fn start_with_trades(cluster: Cluster) -> RunningCluster {
 async fn subscribe_to_trades(node: &RunningNode, user: &str) -> SioClient {
     let mut client = node.connect_as(user).await;
     client.subscribe("trades", Value::Null).await;
-    assert!(client.pid().is_some(), "it may come back");
+    assert!(
+        client.pid().is_some(),
+        "client must have a pid for recovery"
+    );
     client
 }
 
@@ -48,7 +51,7 @@ async fn emit_trade(node: &RunningNode, user: &str, n: usize) -> Value {
         assert_eq!(status, 503, "{response}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    panic!("trade {n} of {user} is not taken");
+    panic!("trade {n} of {user} was not accepted");
 }
 
 async fn expect_trades(client: &mut SioClient, trades: std::ops::Range<usize>) {
@@ -66,7 +69,7 @@ async fn reconnect(
 ) -> SioClient {
     let client = node.client().auth(json!({"userId": user}));
     let client = client.recover(recovery).connect().await;
-    client.expect("it may come in")
+    client.expect("failed to reconnect")
 }
 
 #[tokio::test]
@@ -82,7 +85,7 @@ async fn emit_reports_replica_count_and_is_idempotent() {
         let retry = emit_trade(&cluster["b"], &user, 0).await;
         assert_eq!(
             retry["offset"], first["offset"],
-            "its id is known on every node"
+            "the idempotency key must be known on every node"
         );
         let path = format!("/api/v1/rooms/trades:{user}/history");
         let (status, history) = cluster["c"].api("GET", &path, Value::Null).await;
@@ -154,7 +157,10 @@ async fn a_client_whose_node_was_killed_misses_nothing() {
         assert!(client.recovered(), "{user}");
         expect_trades(&mut client, 1..3).await;
         let last = emit_trade(&cluster["b"], &user, 3).await;
-        assert_eq!(last["kept"], true, "two of three are there: {last}");
+        assert_eq!(
+            last["kept"], true,
+            "two of three nodes must be enough to commit: {last}"
+        );
         expect_trades(&mut client, 3..4).await;
         client.assert_silent_for(SILENCE_PERIOD / 3).await;
     }
@@ -231,9 +237,12 @@ async fn connect_gets_one_reply_while_peer_is_frozen() {
     let replies = clients.join_all().await;
     cluster["c"].thaw();
     let answered = replies.iter().filter(|replies| **replies > 0).count();
-    assert!(answered > 100, "only {answered} were answered");
+    assert!(
+        answered > 100,
+        "only {answered} clients got a CONNECT reply"
+    );
     let duplicated = replies.iter().filter(|replies| **replies > 1).count();
-    assert_eq!(duplicated, 0, "were answered more than once");
+    assert_eq!(duplicated, 0, "clients got more than one CONNECT reply");
 }
 
 /// Sends a CONNECT and counts the replies within five seconds.
@@ -258,7 +267,8 @@ async fn recovery_fails_after_history_is_lost() {
     let recovery = client.drop_connection();
     for name in ["a", "b"] {
         cluster[name].kill9();
-        std::fs::remove_dir_all(cluster[name].data_dir()).expect("it can be removed");
+        std::fs::remove_dir_all(cluster[name].data_dir())
+            .expect("failed to remove the data directory");
     }
     for name in ["a", "b"] {
         cluster[name].launch_again();
@@ -291,7 +301,7 @@ async fn minority_offsets_are_void_after_partition_heals() {
     network.heal();
     // Clients take the name of an event without arguments as their offset. The node sends this
     // event when the client's record is rejected, or earlier if its room is reset.
-    let void = format!("void {}", client.pid().expect("it has a record"));
+    let void = format!("void {}", client.pid().expect("client has no pid"));
     client.expect(&void).await;
     assert_eq!(client.offset(), Some(&*void));
     let recovery = client.recovery();

@@ -158,7 +158,7 @@ mod node_crashes {
                 sleep(workload.fault_interval / 4).await;
                 cluster[name].start_again().await;
                 let copied = cluster.wait_for_slot_owners(&names).await;
-                eprintln!("{name} was killed; copied {copied:?} after it was back");
+                eprintln!("{name} was killed; replicated {copied:?} after its restart");
                 sleep(workload.fault_interval.saturating_sub(killed.elapsed())).await;
                 if started_at.elapsed() > workload.duration {
                     break;
@@ -187,7 +187,7 @@ mod rolling_restart {
             for name in &names {
                 cluster[name].restart().await;
                 let copied = cluster.wait_for_slot_owners(&names).await;
-                eprintln!("{name} was restarted; copied {copied:?} after it was back");
+                eprintln!("{name} was restarted; replicated {copied:?} later");
                 sleep(workload.fault_interval / 8).await;
             }
         };
@@ -227,7 +227,7 @@ mod partition {
             network.heal();
             let healed = cluster.wait_for_sync().await;
             let copied = cluster.wait_for_slot_owners(&cluster.names()).await;
-            eprintln!("in step {healed:?} after the heal, copied {copied:?} later");
+            eprintln!("in sync {healed:?} after healing, replicated {copied:?} later");
             sleep(workload.fault_interval / 4).await;
         };
         script.while_running(faults).await;
@@ -257,7 +257,7 @@ mod frozen_owner {
             cluster["a"].thaw();
             let healed = cluster.wait_for_sync().await;
             let copied = cluster.wait_for_slot_owners(&cluster.names()).await;
-            eprintln!("in step {healed:?} after it went on, copied {copied:?} later");
+            eprintln!("in sync {healed:?} after resuming, replicated {copied:?} later");
             sleep(workload.fault_interval / 4).await;
         };
         script.while_running(faults).await;

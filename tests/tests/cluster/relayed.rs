@@ -55,7 +55,7 @@ async fn emit_recoverable(cluster: &RunningCluster, id: &str) {
     let emit = async |node: &str, room: usize| {
         let (room, id) = (format!("trades:u{room}"), format!("{id} {node} {room}"));
         let emit = json!({"room": room, "event": "trade", "data": id, "id": id});
-        eventually("the emit is kept", async || {
+        eventually("the emit is committed", async || {
             let response = cluster[node].api("POST", "/api/v1/emit", emit.clone());
             let (status, body) = response.await;
             status == 202 && body["kept"] == true

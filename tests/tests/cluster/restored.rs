@@ -8,7 +8,7 @@ use tidings_tests::{Cluster, eventually};
 
 #[tokio::test]
 async fn restored_node_rejoins_with_new_id() {
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = dir.path().join("backup");
     let file = file.to_str().expect("a path in UTF-8");
     let names = ["a", "b", "c"];
@@ -36,9 +36,9 @@ async fn restored_node_rejoins_with_new_id() {
     client.expect("trade:executed").await;
     let recovery = client.drop_connection();
     cluster["c"].kill9();
-    fs::remove_dir_all(cluster["c"].data_dir()).expect("its data can be lost");
+    fs::remove_dir_all(cluster["c"].data_dir()).expect("failed to remove the data directory");
     let out = cluster["c"].run_ok(&["restore", file, "--json"], "");
-    let summary: Value = serde_json::from_str(&out).expect("it is JSON");
+    let summary: Value = serde_json::from_str(&out).expect("invalid JSON");
     assert_eq!(
         (&summary["sessionsKept"], &summary["formerId"]),
         (&json!(false), &former_id)
@@ -52,7 +52,10 @@ async fn restored_node_rejoins_with_new_id() {
 
     // The restored node has the cluster's history, valid sessions and revocations.
     let mut reconnected = cluster["c"].reconnect(&valid, &recovery).await;
-    assert!(reconnected.recovered(), "the others have it all");
+    assert!(
+        reconnected.recovered(),
+        "the other nodes must still have the history"
+    );
     assert_eq!(reconnected.expect("trade:executed").await.args[0], json!(3));
     let refused = cluster["c"]
         .client()

@@ -233,7 +233,7 @@ mod emits {
                 return;
             }
         }
-        panic!("live events came first each time");
+        panic!("live events overtook recoverable ones in every attempt");
     }
 
     #[tokio::test]
@@ -261,7 +261,7 @@ mod acknowledgements {
         let acking = async {
             for client in [&mut alice, &mut bob, &mut carol] {
                 let event = client.expect("q").await;
-                let id = event.id.expect("an answer is wanted");
+                let id = event.id.expect("event has no ack id");
                 let sid = client.sid().to_owned();
                 client.ack(id, json!([sid])).await;
             }
@@ -284,7 +284,7 @@ mod acknowledgements {
             json!({"broadcast": true, "event": "q", "data": 1, "ack": {"timeoutMs": 700}});
         let emitting = cluster["c"].api("POST", "/api/v1/emit", request);
         let acking = async {
-            let id = alice.expect("q").await.id.expect("an answer is wanted");
+            let id = alice.expect("q").await.id.expect("event has no ack id");
             alice.ack(id, json!(["here"])).await;
         };
         let ((status, response), ()) = tokio::join!(emitting, acking);
@@ -305,7 +305,7 @@ mod acknowledgements {
         let responses = response["responses"].as_array().expect("a list");
         responses
             .iter()
-            .map(|response| response.as_str().expect("a text"))
+            .map(|response| response.as_str().expect("a string"))
     }
 }
 
@@ -341,7 +341,10 @@ mod interest {
         assert!(forwarded_bytes(&cluster["a"], "b").await > 150 * 20);
         assert_eq!(forwarded_bytes(&cluster["a"], "c").await, before);
         let now = cluster["c"].cluster_status().await["totals"]["received"].clone();
-        assert_eq!(now, total, "a node without listeners was forwarded to");
+        assert_eq!(
+            now, total,
+            "emits were forwarded to a node without subscribers"
+        );
         cluster["a"].emit_to_room("news:y", "y", 0).await;
         carol.expect("y").await;
         assert!(forwarded_bytes(&cluster["a"], "c").await > before);

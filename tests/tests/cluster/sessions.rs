@@ -95,7 +95,7 @@ async fn log_in(node: &RunningNode, user: &str) -> SessionCreds {
 /// Creates a session with `tidings session create`.
 fn create_session_via_cli(node: &RunningNode, user: &str) -> SessionCreds {
     let out = node.run_ok(&["session", "create", user, "--json"], "");
-    let created: Value = serde_json::from_str(&out).expect("it is JSON");
+    let created: Value = serde_json::from_str(&out).expect("invalid JSON");
     SessionCreds {
         session_id: created["sessionID"].as_str().expect("an id").to_owned(),
         user_id: user.to_owned(),
@@ -156,9 +156,9 @@ async fn concurrent_lookups_of_unknown_session_are_coalesced() {
     for code in join_all(attempts).await {
         assert_eq!(code, "invalid_session");
     }
-    let lookups = node.log().matches("asking the peers for a session").count();
+    let lookups = node.log().matches("looking up a session on peers").count();
     // More than one if the attempts outlast the negative cache.
-    assert!((1..=5).contains(&lookups), "{lookups} questions");
+    assert!((1..=5).contains(&lookups), "{lookups} peer lookups");
     // A session created meanwhile is valid immediately.
     let body = json!({"userId": "alice", "sessionID": "nobodys"});
     cluster["b"].session_with(body).await;
@@ -181,15 +181,15 @@ async fn unknown_session_is_retryable_while_peer_is_unresponsive() {
     // The transport closes. Clients would treat a CONNECT_ERROR as final.
     match node.client().auth(unknown.auth()).connect().await {
         Err(ConnectFailure::Closed(_)) => {}
-        Err(other) => panic!("a close was due, came {other:?}"),
-        Ok(_) => panic!("it was let in"),
+        Err(other) => panic!("expected the transport to close, got {other:?}"),
+        Ok(_) => panic!("expected the transport to close, but the client connected"),
     }
     let started_at = Instant::now();
     assert_eq!(session_status(node, &known).await, 200);
     assert!(started_at.elapsed() < Duration::from_millis(500));
     node.connect(&known).await;
     // Once the peer is considered dead, it is no longer waited for.
-    eventually("the silent node is taken for gone", async || {
+    eventually("the frozen node is considered dead", async || {
         session_status(node, &unknown).await == 404
     })
     .await;

@@ -25,14 +25,14 @@ async fn start<const N: usize>(names: [&'static str; N]) -> RunningCluster {
 /// Runs `tidings user|admin add|passwd NAME`.
 fn set_password(node: &RunningNode, [list, verb, name]: [&str; 3], password: &str) {
     let out = node.run_ok(&[list, verb, name, "--password-stdin"], password);
-    assert!(!out.contains("Not on all nodes"), "{out}");
+    assert!(!out.contains("Not applied on all nodes"), "{out}");
 }
 
 /// Creates an API key, and returns its id and token.
 fn create_key(node: &RunningNode) -> (String, String) {
     let out = node.run_ok(&["key", "create", "shop", "--scope", "read", "--json"], "");
-    let created: Value = serde_json::from_str(&out).expect("it is JSON");
-    let field = |name: &str| created[name].as_str().expect("a text").to_owned();
+    let created: Value = serde_json::from_str(&out).expect("invalid JSON");
+    let field = |name: &str| created[name].as_str().expect("a string").to_owned();
     (field("id"), field("key"))
 }
 
@@ -65,12 +65,12 @@ async fn connects_with(node: &RunningNode, cookie: &str) -> bool {
 /// own store.
 fn list_via_cli(node: &RunningNode, resource: &str, field: &str) -> Vec<String> {
     let out = node.run_ok(&[resource, "list", "--json"], "");
-    let all: Value = serde_json::from_str(&out).expect("it is JSON");
+    let all: Value = serde_json::from_str(&out).expect("invalid JSON");
     let rows = all[format!("{resource}s")]
         .as_array()
         .expect("a list")
         .iter();
-    rows.map(|row| row[field].as_str().expect("a text").to_owned())
+    rows.map(|row| row[field].as_str().expect("a string").to_owned())
         .collect()
 }
 
@@ -85,7 +85,7 @@ async fn shared_state_outlives_originating_nodes() {
     let secrets = async |node: &RunningNode| {
         let file = node.data_dir().with_extension("backup");
         let out = node.run_ok(&["backup", file.to_str().expect("UTF-8"), "--json"], "");
-        let summary: Value = serde_json::from_str(&out).expect("it is JSON");
+        let summary: Value = serde_json::from_str(&out).expect("invalid JSON");
         summary["rows"]["cookie_secrets"].as_u64().expect("a count")
     };
     let before = secrets(&cluster["a"]).await;
@@ -157,7 +157,8 @@ async fn deleted_rows_do_not_return_with_an_old_disk_or_a_backup() {
     for is_restored in [false, true] {
         if is_restored {
             cluster["b"].kill9();
-            std::fs::remove_dir_all(cluster["b"].data_dir()).expect("its data can be lost");
+            std::fs::remove_dir_all(cluster["b"].data_dir())
+                .expect("failed to remove the data directory");
             cluster["b"].run_ok(&["restore", backup, "--sessions", "keep"], "");
         }
         cluster["b"].start_again().await;
@@ -198,7 +199,7 @@ async fn lone_survivor_serves_known_sessions_and_defers_unknown_ones() {
         ));
     }
     cluster["b"].start_again().await;
-    eventually("it can tell again", async || {
+    eventually("unknown sessions are rejected again", async || {
         session_status(&cluster["a"], "unknown").await == 404
     })
     .await;
@@ -252,7 +253,7 @@ async fn login_with_stale_password_is_revoked_after_sync() {
     let mut client = connecting
         .connect()
         .await
-        .expect("this node does not know yet");
+        .expect("the old password must still work on this node");
     cluster["a"].start_again().await;
     assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     for node in [&cluster["a"], &cluster["b"]] {
@@ -270,7 +271,7 @@ async fn a_draining_node_waits_until_a_peer_has_its_rows() {
     cluster.wait_for_peer_liveness("a", "b", false).await;
     let session = cluster["a"].session("ann").await;
     cluster["a"].signal_term();
-    eventually("it waits", async || {
+    eventually("the node waits for a peer", async || {
         cluster["a"].log().contains("waiting for a peer to take")
     })
     .await;
@@ -288,7 +289,7 @@ async fn new_node_is_ready_only_after_full_session_sync() {
     let mut cluster = start(["a"]).await;
     assert!(cluster["a"].term().await.success());
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_ms = now.expect("the clock is set").as_millis() as u64;
+    let now_ms = now.expect("clock is before 1970").as_millis() as u64;
     let session = |number: u64| Session {
         id: format!("session-{number}"),
         user: "ann".to_owned(),
@@ -296,22 +297,22 @@ async fn new_node_is_ready_only_after_full_session_sync() {
         expires_ms: now_ms + 3_600_000 + number * 100_000,
     };
     let config = |node: &RunningNode| StoreConfig::new(node.data_dir().join("store"));
-    let (store, _) = Store::open(config(&cluster["a"])).expect("the store opens");
+    let (store, _) = Store::open(config(&cluster["a"])).expect("failed to open the store");
     let records = (0..COUNT)
         .map(session)
         .map(ReplicatedRecord::Session)
         .collect();
     let merged = store.merge(records, now_ms, false).await;
-    assert_eq!(merged.expect("the store works").changed, COUNT);
-    let expected = store.table_digests().await.expect("the store works");
-    store.close().await.expect("the store closes");
+    assert_eq!(merged.expect("failed to merge sessions").changed, COUNT);
+    let expected = store.table_digests().await.expect("failed to read digests");
+    store.close().await.expect("failed to close the store");
     cluster["a"].start_again().await;
 
     let mut new = cluster.new_member("b").start().await;
     new.kill9();
-    let (store, _) = Store::open(config(&new)).expect("the store opens");
+    let (store, _) = Store::open(config(&new)).expect("failed to open the store");
     assert_eq!(store.table_digests().await, Ok(expected));
-    store.close().await.expect("the store closes");
+    store.close().await.expect("failed to close the store");
 }
 
 #[tokio::test]
@@ -323,13 +324,13 @@ async fn interrupted_initial_sync_waits_for_synced_peer() {
     }
     for name in ["a", "b"] {
         let config = StoreConfig::new(cluster[name].data_dir().join("store"));
-        let (store, _) = Store::open(config).expect("the store opens");
+        let (store, _) = Store::open(config).expect("failed to open the store");
         let marked = store.put_meta(SYNCHRONIZED_KEY, b"copying".to_vec()).await;
-        marked.expect("the store works");
-        store.close().await.expect("the store closes");
+        marked.expect("failed to write the sync marker");
+        store.close().await.expect("failed to close the store");
         cluster[name].launch_again();
     }
-    eventually("a takes commands", async || {
+    eventually("node a accepts commands", async || {
         cluster["a"].command(&["cluster", "status"], "").0.success()
     })
     .await;

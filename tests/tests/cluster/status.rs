@@ -70,13 +70,13 @@ async fn restarted_node_is_listed_once() {
     let b = counted.iter().find(|node| node["name"] == "b");
     let id = b
         .and_then(|node| node["id"].as_str())
-        .expect("it is counted");
+        .expect("node b is not in the roster");
     assert!(cluster["b"].term().await.success());
     cluster.wait_for_peer_liveness("a", "b", false).await;
     let mistyped = cluster["a"].run_ok(&["cluster", "forget", "0123456789abcdef"], "");
-    assert!(mistyped.contains("was not counted"), "{mistyped}");
+    assert!(mistyped.contains("was not a quorum member"), "{mistyped}");
     cluster["a"].run_ok(&["cluster", "forget", id], "");
-    eventually("it is forgotten", async || {
+    eventually("node b is forgotten", async || {
         cluster["a"].cluster_status().await["peers"] == json!([])
     })
     .await;

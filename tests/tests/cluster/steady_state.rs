@@ -70,10 +70,7 @@ mod frozen_peer {
                     let event = client.next_event().await;
                     let sent = event.args[0].as_u64().expect("microseconds");
                     let latency = started_at.elapsed().as_micros() as u64 - sent;
-                    latencies
-                        .lock()
-                        .expect("nobody panics with it")
-                        .push(latency);
+                    latencies.lock().expect("mutex poisoned").push(latency);
                 }
             }));
         }
@@ -92,7 +89,7 @@ mod frozen_peer {
             .map(|(with, without)| *with as f64 / *without as f64)
             .collect();
         ratios.sort_by(f64::total_cmp);
-        eprintln!("p99 in µs: without {without:?}, with a stopped peer {with:?}: {ratios:.2?}");
+        eprintln!("p99 in µs: baseline {without:?}, with a frozen peer {with:?}: {ratios:.2?}");
         assert!(ratios[RUNS / 2] <= 1.25, "{ratios:?}");
     }
 
@@ -103,7 +100,7 @@ mod frozen_peer {
         started_at: Instant,
     ) -> u64 {
         let all = CLIENTS * EMITS as usize;
-        latencies.lock().expect("nobody panics with it").clear();
+        latencies.lock().expect("mutex poisoned").clear();
         let mut http = RawHttp::connect(cluster["a"].private()).await;
         let mut pace = tokio::time::interval(EMIT_INTERVAL);
         for _ in 0..EMITS {
@@ -115,11 +112,11 @@ mod frozen_peer {
             )
             .await;
         }
-        eventually("all got all", async || {
-            latencies.lock().expect("nobody panics with it").len() == all
+        eventually("all clients received all events", async || {
+            latencies.lock().expect("mutex poisoned").len() == all
         })
         .await;
-        let mut latencies = latencies.lock().expect("nobody panics with it");
+        let mut latencies = latencies.lock().expect("mutex poisoned");
         latencies.sort_unstable();
         latencies[all * 99 / 100]
     }
@@ -148,7 +145,7 @@ async fn all_clients_reconnect_during_rolling_restart() {
         cluster.wait_for_sync().await;
         wait_for_connection_count(&cluster, CLIENTS).await;
         let _ = stop.send(true);
-        assert!(ticks.await.expect("no emit is refused") > 10);
+        assert!(ticks.await.expect("an emit failed") > 10);
     }
     // A client may have just reconnected and not be subscribed yet, so repeat until all have
     // received the event.
@@ -162,8 +159,8 @@ async fn all_clients_reconnect_during_rolling_restart() {
         }
     };
     let printed = tokio::select! {
-        printed = script => printed.expect("no client is left behind"),
-        () = ends => unreachable!("it has no end"),
+        printed = script => printed.expect("the client script failed"),
+        () = ends => unreachable!("the loop never ends"),
     };
     let summary: Value = serde_json::from_str(printed.trim()).expect("a line of JSON");
     eprintln!("{summary}");

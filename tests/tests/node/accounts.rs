@@ -36,7 +36,7 @@ async fn request(trader: &Trader, line: &str, body: Value, status: u16) -> Value
     let response = trader
         .request(method, path, &body)
         .await
-        .expect("it responds");
+        .expect("receive response");
     assert_eq!(response.0, status, "{line} {body}: {}", response.1);
     response.1
 }
@@ -51,7 +51,7 @@ async fn wait_for_account_state(trader: &Trader, name: &str, text: &str) {
             format!("{}: {}", state.unwrap_or(""), reason.unwrap_or("")).contains(text)
         })
     };
-    let description = format!("{name} shows {text:?}");
+    let description = format!("account {name} reports {text:?}");
     trader.wait_until(&description, "accounts", has_state).await;
 }
 
@@ -85,7 +85,8 @@ async fn account_can_be_added_rekeyed_disconnected_and_removed() {
     wait_for_account_state(&trader, "ann", "refuses the key").await;
     assert_eq!(status_of(&trader, "/health/live").await, 200);
     assert_eq!(status_of(&trader, "/health").await, 503);
-    let stored = fs::read_to_string(trader.data_dir().join("accounts/ann")).expect("it is stored");
+    let stored =
+        fs::read_to_string(trader.data_dir().join("accounts/ann")).expect("read stored account");
     assert!(!stored.contains("mistyped") && !stored.contains("alpaca"));
 
     // An order queued while the key was invalid is sent after re-keying.
@@ -236,7 +237,7 @@ async fn cli_manages_accounts() {
     exchange.get("/v2/account").await;
     let secret = trader.data_dir().join("secret.txt");
     let key = format!("--key ann --secret-file {}", secret.display());
-    fs::write(&secret, "wrong\n").expect("it can be written");
+    fs::write(&secret, "wrong\n").expect("write file");
     let url = exchange.url();
     trader.run_ok(&format!(
         "account add ann --broker alpaca --url {url} {key}"
@@ -244,7 +245,7 @@ async fn cli_manages_accounts() {
     wait_for_account_state(&trader, "ann", "refuses the key").await;
     // One account with a bad key does not fail the whole check.
     assert!(trader.run_ok("check").contains("account ann: NOT GOOD"));
-    fs::write(&secret, "secret\n").expect("it can be written");
+    fs::write(&secret, "secret\n").expect("write file");
     trader.run_ok(&format!("account rekey ann {key}"));
     trader.order("resting", "buy 2 AAPL --limit 90");
     wait_for_state(&trader, "resting", "working").await;
@@ -254,7 +255,10 @@ async fn cli_manages_accounts() {
     );
     trader.run_ok("account disconnect ann");
     let output = trader.run_ok("account remove ann");
-    assert!(output.contains("stays at the broker: resting"), "{output}");
+    assert!(
+        output.contains("still open at the broker: resting"),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -265,14 +269,14 @@ async fn reload_applies_new_keys_and_removed_accounts() {
     let refused = request(&trader, "DELETE accounts/ann", Value::Null, 409).await;
     assert_eq!(refused["error"]["code"], "in_settings");
     trader.edit_settings(|text| text.replace("secret = 'secret'", "secret = 'wrong'"));
-    assert_eq!(trader.run_ok("reload"), "taken over: accounts.ann\n");
+    assert_eq!(trader.run_ok("reload"), "applied: accounts.ann\n");
     wait_for_account_state(&trader, "ann", "refuses the key").await;
     exchange.set_price(80).await;
     trader.edit_settings(|text| text.replace("secret = 'wrong'", "secret = 'secret'"));
     trader.run_ok("reload");
     expect_fills(&mut ann, "resting", 2.0).await;
     trader.edit_settings(|text| text[..text.find("[accounts.ann]").expect("ann")].to_owned());
-    assert_eq!(trader.run_ok("reload"), "taken over: accounts.ann\n");
+    assert_eq!(trader.run_ok("reload"), "applied: accounts.ann\n");
     request(&trader, "POST accounts/ann/orders", buy_order("never"), 404).await;
     assert_eq!(
         fs::read(trader.data_dir().join("user-ann")).ok(),
@@ -359,7 +363,7 @@ async fn key_of_wrong_account_cancels_no_orders() {
 
     let numbered = account(&exchange, "ann", json!({"number": "PA999"}));
     request(&trader, "POST accounts", numbered, 201).await;
-    wait_for_account_state(&trader, "ann", "wrong: its number is PA999").await;
+    wait_for_account_state(&trader, "ann", "wrong: its configured number is PA999").await;
 }
 
 #[tokio::test]
@@ -369,11 +373,15 @@ async fn trader_raises_open_file_limit() {
     trader
         .start_with_wrapper(&["prlimit", "--nofile=100:1000"])
         .await;
-    eventually("the soft limit is the hard one", async || {
-        let limits = fs::read_to_string(format!("/proc/{}/limits", trader.pid())).expect("it runs");
-        let line = limits.lines().find(|line| line.contains("open files"));
-        line.is_some_and(|line| line.matches(" 1000 ").count() == 2)
-    })
+    eventually(
+        "the soft open file limit equals the hard limit",
+        async || {
+            let limits = fs::read_to_string(format!("/proc/{}/limits", trader.pid()))
+                .expect("process is running");
+            let line = limits.lines().find(|line| line.contains("open files"));
+            line.is_some_and(|line| line.matches(" 1000 ").count() == 2)
+        },
+    )
     .await;
 }
 

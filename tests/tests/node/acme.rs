@@ -33,7 +33,7 @@ pub(crate) async fn leaf_cert(trust: &TlsClient, node: &RunningNode) -> Option<V
 
 /// Waits until the node serves a certificate that clients trust.
 pub(crate) async fn wait_until_trusted(trust: &TlsClient, node: &RunningNode) {
-    eventually("clients trust it", async || {
+    eventually("clients trust the certificate", async || {
         leaf_cert(trust, node).await.is_some()
     })
     .await;
@@ -61,7 +61,7 @@ async fn certificate_is_issued_and_reused_after_restart() {
     let mut node = acme_node(port, &pebble).start().await;
     let trust = pebble.trust().await;
     wait_until_trusted(&trust, &node).await;
-    let (stream, first) = trust.connect(node.public()).await.expect("it is trusted");
+    let (stream, first) = trust.connect(node.public()).await.expect("TLS handshake");
     let mut http = RawHttp::from_stream(stream, "localhost");
     let health = http.request("GET", "/health", &[], b"").await;
     assert_eq!(health.json(), json!({"status": "ok"}));
@@ -69,15 +69,13 @@ async fn certificate_is_issued_and_reused_after_restart() {
     let output = certificate_health(&node).await;
     assert_eq!(output["acme"]["status"], "ok", "{output}");
     assert_eq!(output["acme"]["domains"], json!(["localhost"]), "{output}");
-    let renewal = output["acme"]["next"]
-        .as_str()
-        .expect("there is a next time");
-    let expires = output["expires"].as_str().expect("it ends");
+    let renewal = output["acme"]["next"].as_str().expect("next renewal time");
+    let expires = output["expires"].as_str().expect("expiry time");
     assert!(renewal < expires, "{output}");
 
     let dir = node.data_dir().join("acme");
     let mode = |path: &std::path::Path| {
-        let metadata = fs::metadata(path).expect("it is there");
+        let metadata = fs::metadata(path).expect("file exists");
         metadata.permissions().mode() & 0o777
     };
     assert_eq!(mode(&dir), 0o700);
@@ -89,16 +87,21 @@ async fn certificate_is_issued_and_reused_after_restart() {
     let first = Some(first);
     assert_eq!(leaf_cert(&trust, &node).await, first);
     assert!(has_metric(&node, "tidings_acme_attempts_total{outcome=\"issued\"} 0").await);
-    assert_eq!(node.log().matches("asking the CA").count(), 1);
+    assert_eq!(
+        node.log()
+            .matches("ordering a certificate from the CA")
+            .count(),
+        1
+    );
     assert_eq!(pebble.log().matches("There are now 1 accounts").count(), 1);
 
     // Force a renewal, as after a key compromise.
     let (status, output, _) = node.command(&["certificate", "renew"], "");
     assert!(
-        status.success() && output.contains("the CA is asked"),
+        status.success() && output.contains("certificate renewal requested"),
         "{output}"
     );
-    eventually("another one is shown", async || {
+    eventually("a new certificate is served", async || {
         let current = leaf_cert(&trust, &node).await;
         current.is_some() && current != first
     })
@@ -110,7 +113,7 @@ async fn renew_command_fails_without_acme() {
     let node = Node::new().start().await;
     let (status, _, error) = node.command(&["certificate", "renew"], "");
     assert!(!status.success());
-    assert!(error.contains("there is no [acme]"), "{error}");
+    assert!(error.contains("[acme] is not configured"), "{error}");
 }
 
 #[tokio::test]
@@ -124,7 +127,10 @@ async fn external_account_binding_is_sent_to_ca() {
     let node = acme_node(port, &pebble).config("acme.eab_kid", "customer-7");
     let (status, _, error) = node.command(&["check"], "");
     assert_eq!(status.code(), Some(64));
-    assert!(error.contains("eab_hmac_key go together"), "{error}");
+    assert!(
+        error.contains("eab_hmac_key must be set together"),
+        "{error}"
+    );
     // Many CAs hand out the key with base64 padding.
     let key = format!("{KEY}==");
     let node = node.config("acme.eab_hmac_key", key).start().await;
@@ -139,9 +145,9 @@ async fn renewal_keeps_existing_connections() {
     let node = acme_node(port, &pebble).start().await;
     let trust = pebble.trust().await;
     wait_until_trusted(&trust, &node).await;
-    let (stream, first) = trust.connect(node.public()).await.expect("it is trusted");
+    let (stream, first) = trust.connect(node.public()).await.expect("TLS handshake");
     let mut connection = RawHttp::from_stream(stream, "localhost");
-    eventually("another one is shown", async || {
+    eventually("a new certificate is served", async || {
         leaf_cert(&trust, &node)
             .await
             .is_some_and(|leaf_cert| leaf_cert != first)
@@ -162,16 +168,16 @@ async fn ca_failure_keeps_old_certificate_and_is_reported() {
     let node = Node::new();
     let ca_file = node.file("authority.pem", &old.ca_pem);
     let dir = node.data_dir().join("acme");
-    fs::create_dir_all(&dir).expect("the data folder can be made");
+    fs::create_dir_all(&dir).expect("create data dir");
     let pem = format!("Issued by {unreachable_url}\n{}{}", old.chain, old.key);
-    fs::write(dir.join("certificate.pem"), pem).expect("it can be written");
+    fs::write(dir.join("certificate.pem"), pem).expect("write file");
     let node = with_acme(node, &unreachable_url, &ca_file).start().await;
     old.connect(node.public()).await;
     wait_for_metric(&node, "tidings_acme_attempts_total{outcome=\"failed\"} 1").await;
     assert!(node.log().contains("no certificate from the CA"));
     let cert = certificate_health(&node).await;
     assert_eq!(cert["acme"]["status"], "failing", "{cert}");
-    let message = cert["acme"]["message"].as_str().expect("it says why");
+    let message = cert["acme"]["message"].as_str().expect("error message");
     assert!(message.contains("the CA at localhost"), "{cert}");
     old.connect(node.public()).await;
     let health = node.get("/health").await;
@@ -195,7 +201,7 @@ async fn clients_are_rejected_until_first_certificate_is_issued() {
     let health = node.get("/health").await;
     assert_eq!(health["status"], "degraded");
 
-    let ca_pem = fs::read_to_string(pebble.ca_file()).expect("it can be read");
+    let ca_pem = fs::read_to_string(pebble.ca_file()).expect("read succeeds");
     node.replace_file("authority.pem", &ca_pem);
     // A reload retries immediately instead of waiting for the backoff.
     let (status, output) = node.reload();
@@ -215,11 +221,16 @@ async fn failed_challenge_is_reported_and_backoff_survives_restart() {
     };
     wait_for_failures(&node, 1).await;
     let cert = certificate_health(&node).await;
-    let message = cert["acme"]["message"].as_str().expect("it says why");
-    assert!(message.contains("localhost leads here"), "{cert}");
+    let message = cert["acme"]["message"].as_str().expect("error message");
+    assert!(message.contains("failed to validate localhost"), "{cert}");
     node.restart().await;
     wait_for_failures(&node, 1).await;
-    assert_eq!(node.log().matches("asking the CA").count(), 1);
+    assert_eq!(
+        node.log()
+            .matches("ordering a certificate from the CA")
+            .count(),
+        1
+    );
 }
 
 /// Without persisted backoff state, every restart would contact the CA immediately.
@@ -228,14 +239,18 @@ async fn ca_is_not_contacted_if_attempts_cannot_be_persisted() {
     let node = Node::new();
     let ca_file = node.file("authority.pem", &Certificate::new().ca_pem);
     let dir = node.data_dir();
-    fs::create_dir_all(&dir).expect("the data folder can be made");
-    fs::write(dir.join("acme"), "no folder").expect("it can be written");
+    fs::create_dir_all(&dir).expect("create data dir");
+    fs::write(dir.join("acme"), "no folder").expect("write file");
     let node = with_acme(node, &directory(1), &ca_file).start().await;
-    eventually("it says so", async || {
-        node.log().contains("attempts cannot be counted")
+    eventually("the failure to persist attempts is logged", async || {
+        node.log().contains("the retry state cannot be persisted")
     })
     .await;
-    assert!(!node.log().contains("asking the CA"), "{}", node.log());
+    assert!(
+        !node.log().contains("ordering a certificate from the CA"),
+        "{}",
+        node.log()
+    );
     let cert = certificate_health(&node).await;
     assert_eq!(cert["acme"]["status"], "failing", "{cert}");
 }
@@ -256,12 +271,12 @@ async fn invalid_ca_file_prevents_startup() {
         0o600.into(),
         0,
     )
-    .expect("a pipe can be made");
+    .expect("create FIFO");
     for (file, expected) in [
-        (empty, "no certificate in it"),
-        (invalid, "a certificate in it is none"),
+        (empty, "no certificate found"),
+        (invalid, "an invalid certificate"),
         // Reading a FIFO that has no writer would block forever.
-        (pipe, "must be a PEM file"),
+        (pipe, "not a regular file"),
     ] {
         let node = with_acme(Node::new(), &directory(1), &file);
         for args in ["check", "serve"] {

@@ -36,7 +36,7 @@ fn doctor_certificate_line(node: &RunningNode) -> String {
     let (_, output, _) = node.command(&["doctor"], "");
     let is_certificate_line = |line: &&str| line.split_whitespace().nth(1) == Some("certificate");
     let line = output.lines().find(is_certificate_line);
-    line.expect("it looks at it").to_owned()
+    line.expect("doctor prints a certificate line").to_owned()
 }
 
 /// Corporate CAs may review orders manually or issue in batches. Such an order stays "processing"
@@ -66,7 +66,7 @@ async fn slow_order_is_resumed_after_restart() {
     let ca = QuirkyCa::start(port, |_| None, delay_issuance).await;
     let mut node = acme_node(port, &ca).start().await;
     let waits = async |node: &RunningNode| {
-        eventually("it waits for the CA", async || {
+        eventually("the node is waiting for the CA", async || {
             let report = certificate_health(node).await;
             let waits = report["acme"]["waitsFor"].as_str().unwrap_or_default();
             waits.starts_with("the CA to issue the certificate")
@@ -77,21 +77,18 @@ async fn slow_order_is_resumed_after_restart() {
     let report = certificate_health(&node).await;
     assert_eq!(report["acme"]["status"], "ok", "{report}");
     let report = doctor_certificate_line(&node);
-    assert!(
-        report.contains("none yet: the node waits for the CA"),
-        "{report}"
-    );
+    assert!(report.contains("none yet: waiting for the CA"), "{report}");
     let order_file = node.data_dir().join("acme/order.json");
-    let metadata = fs::metadata(&order_file).expect("the order is kept");
+    let metadata = fs::metadata(&order_file).expect("order is persisted");
     assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
     let file = node.data_dir().with_extension("backup");
-    let file = file.to_str().expect("a path in UTF-8");
+    let file = file.to_str().expect("UTF-8 path");
     node.run_ok(&["backup", file], "");
     let restored = Node::new();
     restored.run_ok(&["restore", file], "");
     let restored = fs::read(restored.data_dir().join("acme/order.json"));
-    let order = fs::read(&order_file).expect("the order is kept");
-    assert_eq!(restored.expect("a backup has it"), order);
+    let order = fs::read(&order_file).expect("order is persisted");
+    assert_eq!(restored.expect("order file is restored"), order);
 
     node.restart().await;
     waits(&node).await;
@@ -113,7 +110,7 @@ async fn transient_failures_are_retried_within_one_order() {
     let request = Arc::new(Mutex::new(Vec::new()));
     let seen = request.clone();
     let inject_failures = move |request: &CaRequest| {
-        let mut seen = seen.lock().expect("nothing panics while it is held");
+        let mut seen = seen.lock().expect("mutex not poisoned");
         let mut paths = [FINALIZE_PATH, CERTIFICATE_PATH].into_iter();
         let path = paths.find(|path| request.path.starts_with(path))?;
         seen.push(path);
@@ -139,7 +136,7 @@ async fn transient_failures_are_retried_within_one_order() {
     let node = acme_node(port, &ca).start().await;
     let trust = ca.trust().await;
     wait_until_trusted(&trust, &node).await;
-    let request = request.lock().expect("nothing panics while it is held");
+    let request = request.lock().expect("mutex not poisoned");
     let times = |path: &str| request.iter().filter(|it| **it == path).count();
     assert!(
         times(FINALIZE_PATH) >= 3 && times(CERTIFICATE_PATH) >= 2,
@@ -174,13 +171,15 @@ async fn renewal_follows_ari_and_names_replaced_certificate() {
         // Reject the second order with `replaces`, since the first has already replaced the
         // certificate.
         let has_replaces = request.payload["replaces"].is_string();
-        let accepted = seen.lock().expect("nothing panics while it is held").len();
+        let accepted = seen.lock().expect("mutex not poisoned").len();
         (has_replaces && accepted == 2).then(|| CaResponse::problem(409, "alreadyReplaced"))
     };
     let accepted = replaced.clone();
     let after = move |request: &CaRequest, response: &mut CaResponse| match request.path.as_str() {
         "/dir" => response.edit_json(|directory| {
-            let url = directory["newOrder"].as_str().expect("it takes orders");
+            let url = directory["newOrder"]
+                .as_str()
+                .expect("directory has newOrder");
             directory["renewalInfo"] = json!(url.replace(NEW_ORDER_PATH, "/renewal"));
         }),
         NEW_ORDER_PATH if is_order_accepted(request, response) => {
@@ -188,7 +187,7 @@ async fn renewal_follows_ari_and_names_replaced_certificate() {
             if let Some(replaces) = &replaces {
                 response.edit_json(|order| order["replaces"] = replaces.clone());
             }
-            let mut accepted = accepted.lock().expect("nothing panics while it is held");
+            let mut accepted = accepted.lock().expect("mutex not poisoned");
             accepted.push(replaces);
         }
         _ => {}
@@ -198,27 +197,23 @@ async fn renewal_follows_ari_and_names_replaced_certificate() {
     let trust = ca.trust().await;
     let mut current = None;
     for _ in 0..3 {
-        eventually("another one is shown", async || {
+        eventually("a new certificate is served", async || {
             let leaf = leaf_cert(&trust, &node).await;
             leaf.is_some() && leaf != current
         })
         .await;
         current = leaf_cert(&trust, &node).await;
-        eventually("the CA was asked when to renew", async || {
+        eventually("renewal information is fetched", async || {
             certificate_health(&node).await["acme"]["explanation"] == EXPLANATION_URL
         })
         .await;
         node.run_ok(&["certificate", "renew"], "");
     }
-    eventually("the order without it is made", async || {
-        replaced
-            .lock()
-            .expect("nothing panics while it is held")
-            .len()
-            >= 3
+    eventually("an order without `replaces` is placed", async || {
+        replaced.lock().expect("mutex not poisoned").len() >= 3
     })
     .await;
-    let replaced = replaced.lock().expect("nothing panics while it is held");
+    let replaced = replaced.lock().expect("mutex not poisoned");
     let [first, second, without, ..] = &replaced[..] else {
         panic!("{replaced:?}");
     };

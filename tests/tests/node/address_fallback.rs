@@ -15,11 +15,11 @@ use tokio::time::timeout;
 async fn black_hole(address: SocketAddr) -> impl Sized {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind(address).expect("a free port");
-    let listener = socket.listen(0).expect("it is bound");
+    let listener = socket.listen(0).expect("socket is bound");
     let mut queue = Vec::new();
     while let Ok(connected) = timeout(Duration::from_millis(200), TcpStream::connect(address)).await
     {
-        queue.push(connected.expect("there is room in the queue"));
+        queue.push(connected.expect("connect to accept queue"));
     }
     (listener, queue)
 }
@@ -40,7 +40,7 @@ async fn hook_is_reached_when_first_address_is_unresponsive() {
     let hook = hook.replace(&target, &format!("two.test:{port}"));
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = alive.accept().await {
-            let mut application = TcpStream::connect(&target).await.expect("it listens");
+            let mut application = TcpStream::connect(&target).await.expect("TCP connect");
             tokio::spawn(async move { copy_bidirectional(&mut stream, &mut application).await });
         }
     });

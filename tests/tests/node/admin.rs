@@ -42,7 +42,7 @@ impl<'n> AdminSession<'n> {
             cookie: response.cookie(),
             proof: response.json()["proof"]
                 .as_str()
-                .expect("a proof")
+                .expect("CSRF token")
                 .to_owned(),
         }
     }
@@ -269,15 +269,18 @@ async fn failed_logins_lock_out_without_revealing_names() {
             }
             assert_eq!(response.status, 401, "{name}");
             refused.push(response.json());
-            assert!(refused.len() < 8, "{name} is not locked");
+            assert!(refused.len() < 8, "{name} was never locked out");
         };
-        assert!(refused.len() >= 5, "{name} is locked after {refused:?}");
+        assert!(
+            refused.len() >= 5,
+            "{name} was locked out too early: {refused:?}"
+        );
         refused.dedup();
         outcomes.push((refused, locked));
     }
     assert_eq!(
         outcomes[0], outcomes[1],
-        "a name that nobody has is told from one that somebody has"
+        "responses reveal whether a name exists"
     );
     // The lockout also applies to the correct password, which works once it expires.
     let start = Instant::now();
@@ -289,10 +292,10 @@ async fn failed_logins_lock_out_without_revealing_names() {
     } else {
         assert!(
             start.elapsed() > Duration::from_millis(100),
-            "it was not locked"
+            "the correct password bypassed the lockout"
         );
     }
-    eventually("the lock opens", async || {
+    eventually("the lockout expires", async || {
         log_in(&node, "root", PASSWORD, &[]).await.status == 200
     })
     .await;
@@ -301,7 +304,7 @@ async fn failed_logins_lock_out_without_revealing_names() {
     assert!(log.contains("admin=\"(unknown)\""), "{log}");
     assert!(
         !log.contains("nobody"),
-        "a name may be a password in the wrong field"
+        "unknown names must not be logged: they may be mistyped passwords"
     );
 }
 
@@ -345,7 +348,10 @@ async fn session_ends_on_relogin_password_change_or_removal() {
     let before = AdminSession::log_in_as_root(&node).await;
     let response = log_in(&node, "root", PASSWORD, &[("Cookie", &before.cookie)]).await;
     let admin = AdminSession::from_response(&node, &response);
-    assert_ne!(admin.cookie, before.cookie, "a login makes a new token");
+    assert_ne!(
+        admin.cookie, before.cookie,
+        "a login must issue a new token"
+    );
     let overview_status =
         async |admin: &AdminSession<'_>| admin.request("GET", "/api/v1/overview").await.status;
     assert_eq!(
@@ -372,10 +378,7 @@ async fn session_ends_on_relogin_password_change_or_removal() {
     let (added, output) = run_admin_command(&node, &["add", "eve", "--password-stdin"], "short");
     assert!(!added && output.contains("12 to 1024 bytes"), "{output}");
     let (again, output) = run_admin_command(&node, &["add", "root", "--password-stdin"], new);
-    assert!(
-        !again && output.contains("there is such a name already"),
-        "{output}"
-    );
+    assert!(!again && output.contains("name already exists"), "{output}");
     let (listed, output) = run_admin_command(&node, &["list"], "");
     assert!(listed && output.contains("root"), "{output}");
 
@@ -439,7 +442,10 @@ async fn page_has_strict_csp_and_is_not_public() {
     let overview = node
         .api_response("GET", "/api/v1/overview", &Value::Null)
         .await;
-    assert_eq!(overview.status, 200, "a key with the scope opens it");
+    assert_eq!(
+        overview.status, 200,
+        "an API key with the scope must have access"
+    );
     assert_eq!(overview.header("x-content-type-options"), Some("nosniff"));
     // The public listener serves none of the admin routes.
     for path in [
@@ -493,11 +499,11 @@ async fn overview_counts_limit_hits() {
     let response = alice.call("subscribe:watchlist", both).await;
     assert_eq!(response["joined"], json!(["AAPL"]), "{response}");
     let overview = node.get("/api/v1/overview").await;
-    let limits = overview["limits"].as_array().expect("a list");
+    let limits = overview["limits"].as_array().expect("JSON array");
     let limit = limits
         .iter()
         .find(|it| it["key"] == "limits.subscriptions_per_user");
-    let limit = limit.expect("it is listed");
+    let limit = limit.expect("limit is listed");
     assert_eq!(limit["value"], 1);
     assert!(limit["held"].as_u64() >= Some(1), "{limit}");
     let metrics = node.metrics().await;

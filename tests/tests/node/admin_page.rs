@@ -53,7 +53,7 @@ async fn admin_page_shows_cluster_and_acts_on_clients() {
         page.wait_for_line("CANCELED ann").await;
         wait_for_state(&trader, "waits", "canceled").await;
         // New orders are rejected until the account action has finished.
-        eventually("orders are taken again", async || {
+        eventually("orders are accepted again", async || {
             trader.command("order buy 1 AAPL --account ann --id held").0
         })
         .await;
@@ -87,7 +87,7 @@ fn start_browser(url: String) -> tidings_tests::RunningScript {
     let mut script = Script::node("browser/admin.mjs")
         .arg(format!("{url}/admin/"))
         .args(["root", PASSWORD])
-        .arg(screenshots.to_str().expect("a path in UTF-8"))
+        .arg(screenshots.to_str().expect("UTF-8 path"))
         .deadline(BROWSER_TIMEOUT);
     if let Ok(dir) = std::env::var("ADMIN_PAGE") {
         script = script.arg(dir);

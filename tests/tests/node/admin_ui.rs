@@ -49,7 +49,7 @@ async fn implements_official_admin_ui_protocol() {
     for secret in [PASSWORD, "cookie-secret", "header-secret", "query-secret"] {
         assert!(!log.contains(secret), "{secret} is in the log:\n{log}");
     }
-    assert!(log.contains("asked for by the admin UI"), "{log}");
+    assert!(log.contains("executing an admin UI command"), "{log}");
 }
 
 #[tokio::test]
@@ -69,7 +69,7 @@ async fn login_attempts_are_rate_limited() {
     assert!(log_in(&node, PASSWORD).await.is_ok());
     for password in ["wrong", PASSWORD] {
         let Err(ConnectFailure::ConnectError(error)) = log_in(&node, password).await else {
-            panic!("{password} was let in");
+            panic!("login with {password} was accepted");
         };
         assert_eq!(error, json!({"message": "invalid credentials"}));
     }
@@ -79,7 +79,7 @@ async fn login_attempts_are_rate_limited() {
 async fn admin_ui_is_disabled_by_default() {
     let node = Node::new().start().await;
     let Err(ConnectFailure::ConnectError(error)) = log_in(&node, PASSWORD).await else {
-        panic!("there is an admin UI");
+        panic!("the Admin UI should be disabled");
     };
     assert_eq!(error, json!({"message": "Invalid namespace"}));
 }
@@ -99,7 +99,7 @@ async fn event_feed_is_rate_limited_and_stops_without_admins() {
     const FLOOD_EVENTS: usize = 500;
     let node = node("development").config("node.shards", 1).start().await;
     let alice = node.client().auth(json!({"userId": "alice"}));
-    let mut alice = alice.connect().await.expect("anybody may connect");
+    let mut alice = alice.connect().await.expect("connect without session");
     let mut flood = async || {
         for _ in 0..FLOOD_EVENTS {
             alice.emit("nothing:known", json!([])).await;
@@ -110,12 +110,10 @@ async fn event_feed_is_rate_limited_and_stops_without_admins() {
             alice.call("nothing:known", json!(1)).await;
         }
     };
-    let mut admin = log_in(&node, PASSWORD)
-        .await
-        .expect("the password is right");
+    let mut admin = log_in(&node, PASSWORD).await.expect("admin login");
     while admin.next_event().await.name != "all_sockets" {}
     flood().await;
-    eventually("what is too much is counted", async || {
+    eventually("dropped events are counted", async || {
         dropped_event_count(&node).await > 0
     })
     .await;
@@ -133,7 +131,10 @@ async fn event_feed_is_rate_limited_and_stops_without_admins() {
         if dropped_event_count(&node).await == before {
             break;
         }
-        assert!(Instant::now() < deadline, "it counts though nobody looks");
+        assert!(
+            Instant::now() < deadline,
+            "events are still counted with no admin connected"
+        );
     }
 }
 

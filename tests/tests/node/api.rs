@@ -29,10 +29,14 @@ async fn open_stream(node: &RunningNode, key: &str, client: &mut SioClient) -> R
         "POST /api/v1/emit/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {key}\r\n\
          Transfer-Encoding: chunked\r\n\r\n"
     );
-    http.send_bytes(head.as_bytes()).await.expect("it is open");
+    http.send_bytes(head.as_bytes())
+        .await
+        .expect("connection is open");
     let line = "{\"broadcast\":true,\"event\":\"e\"}\n";
     let chunk = format!("{:x}\r\n{line}\r\n", line.len());
-    http.send_bytes(chunk.as_bytes()).await.expect("it is open");
+    http.send_bytes(chunk.as_bytes())
+        .await
+        .expect("connection is open");
     client.expect("e").await;
     http
 }
@@ -57,7 +61,7 @@ fn key(node: &RunningNode, scopes: &[&str]) -> (String, String) {
     }
     let out = node.run_ok(&args, "");
     let created: Value = serde_json::from_str(&out).expect("JSON");
-    let text = |name: &str| created[name].as_str().expect("a text").to_owned();
+    let text = |name: &str| created[name].as_str().expect("string value").to_owned();
     (text("id"), text("key"))
 }
 
@@ -78,11 +82,11 @@ async fn private_listener_uses_tls_on_non_loopback_address() {
     plain
         .send_bytes(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
         .await
-        .expect("it is sent");
+        .expect("send request");
     let response = plain.response().await;
-    assert!(response.is_err(), "it was answered in the clear");
+    assert!(response.is_err(), "a plaintext request got a response");
     node.term().await;
     let (mut stream, mut rest) = http.into_parts();
     let end = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut rest).await;
-    end.expect("TLS is ended in order");
+    end.expect("clean TLS shutdown");
 }

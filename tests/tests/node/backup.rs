@@ -27,12 +27,12 @@ fn run_expecting_failure(node: &Node, args: &[&str]) -> String {
 }
 
 fn path_str(path: &Path) -> &str {
-    path.to_str().expect("a path in UTF-8")
+    path.to_str().expect("UTF-8 path")
 }
 
 #[tokio::test]
 async fn backup_of_busy_node_can_be_restored() {
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let file = dir.path().join("backup");
     let file = path_str(&file);
     let node = Node::new().start().await;
@@ -60,7 +60,7 @@ async fn backup_of_busy_node_can_be_restored() {
     };
     let ((), over_http) = tokio::join!(busy, backup);
     assert_eq!(over_http.status, 200);
-    std::fs::write(file, &over_http.body).expect("it can be written");
+    std::fs::write(file, &over_http.body).expect("write file");
     run_json(&Node::new(), &["restore", "--check", file]);
     let output = run_json_on_started(&node, &["backup", file]);
     assert_eq!(
@@ -90,14 +90,14 @@ async fn backup_of_busy_node_can_be_restored() {
     assert_eq!(response.status, 200);
     // The history starts afresh, so that old offsets cannot match it.
     let history = other.get("/api/v1/rooms/trades%3Aalice/history").await;
-    let events = history["events"].as_array().expect("a list");
+    let events = history["events"].as_array().expect("JSON array");
     assert_eq!(events.len(), 1, "{history}");
     assert_eq!(events[0]["args"], json!([100]));
 }
 
 #[tokio::test]
 async fn client_does_not_recover_on_restored_node() {
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let file = dir.path().join("backup");
     let mut node = Node::new().start().await;
     let alice = node.session("alice").await;
@@ -113,27 +113,30 @@ async fn client_does_not_recover_on_restored_node() {
     node.emit(trade(2)).await;
     assert!(node.term().await.success());
 
-    std::fs::remove_dir_all(node.data_dir()).expect("its data can be lost");
+    std::fs::remove_dir_all(node.data_dir()).expect("remove data dir");
     let out = node.run_ok(&["restore", path_str(&file)], "");
     assert!(out.contains("recovered: false"), "{out}");
     node.start_again().await;
     node.emit(trade(3)).await;
     let reconnected = node.reconnect(&alice, &recovery).await;
-    assert!(!reconnected.recovered(), "trade 2 is missing");
+    assert!(
+        !reconnected.recovered(),
+        "must not recover, since trade 2 is lost"
+    );
 }
 
 #[tokio::test]
 async fn backup_and_restore_never_overwrite_other_data() {
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let (file, note) = (dir.path().join("backup"), dir.path().join("note"));
     let mut node = Node::new().start().await;
     let alice = node.session("alice").await;
     assert!(node.term().await.success());
-    std::fs::write(&note, "mine").expect("it can be written");
+    std::fs::write(&note, "mine").expect("write file");
     let (status, _, errors) = node.command(&["backup", path_str(&note)], "");
     assert_eq!(status.code(), Some(1));
-    assert!(errors.contains("is no backup"), "{errors}");
-    assert_eq!(std::fs::read_to_string(&note).expect("it is there"), "mine");
+    assert!(errors.contains("is not a backup"), "{errors}");
+    assert_eq!(std::fs::read_to_string(&note).expect("file exists"), "mine");
 
     // Back up the stopped node twice: an existing backup may be overwritten.
     for _ in 0..2 {
@@ -141,24 +144,24 @@ async fn backup_and_restore_never_overwrite_other_data() {
         assert_eq!(output["running"], false);
     }
     let mode = std::os::unix::fs::PermissionsExt::mode(
-        &std::fs::metadata(&file).expect("it is there").permissions(),
+        &std::fs::metadata(&file).expect("file exists").permissions(),
     );
     assert_eq!(mode & 0o777, 0o600);
     let (status, _, errors) = node.command(&["restore", path_str(&file)], "");
     assert_eq!(status.code(), Some(1));
     assert!(errors.contains("is not empty"), "{errors}");
 
-    let backup_bytes = std::fs::read(&file).expect("it is there");
-    std::fs::write(&note, &backup_bytes[..backup_bytes.len() / 2]).expect("it can be written");
+    let backup_bytes = std::fs::read(&file).expect("file exists");
+    std::fs::write(&note, &backup_bytes[..backup_bytes.len() / 2]).expect("write file");
     let fresh = Node::new();
     let output = run_expecting_failure(&fresh, &["restore", path_str(&note)]);
-    assert!(output.contains("not all was copied"), "{output}");
+    assert!(output.contains("copied only in part"), "{output}");
     run_json(&fresh, &["restore", path_str(&file), "--sessions", "drop"]);
     let fresh = fresh.start().await;
     let path = format!("/api/v1/sessions/{}", alice.session_id);
     assert_eq!(fresh.api("GET", &path, Value::Null).await.0, 404);
     node.start_again().await;
-    eventually("the first one runs on", async || {
+    eventually("the original node still has the session", async || {
         node.api("GET", &path, Value::Null).await.0 == 200
     })
     .await;

@@ -64,7 +64,7 @@ mod http {
                 let mut http = RawHttp::connect(address).await;
                 http.send_bytes(head.as_bytes())
                     .await
-                    .expect("it can be sent");
+                    .expect("send request");
                 if let Ok(response) = http.response().await {
                     assert!(
                         (400..600).contains(&response.status),
@@ -102,7 +102,7 @@ mod http {
             let mut http = RawHttp::connect(node.public()).await;
             tokio::time::sleep(delay).await;
             let part = b"GET /health HTTP/1.1\r\nHost";
-            http.send_bytes(part).await.expect("it can be sent");
+            http.send_bytes(part).await.expect("send request");
             http.wait_for_close_within(timeout - delay).await
         };
         // A complete request, such as a long poll, may stay open beyond that timeout.
@@ -113,7 +113,10 @@ mod http {
             let mut poll = session.start_get().await;
             tokio::time::sleep(Duration::from_secs(17)).await;
             node.emit(json!({"broadcast": true, "event": "e"})).await;
-            let response = poll.response().await.expect("the poll goes on");
+            let response = poll
+                .response()
+                .await
+                .expect("long poll outlives the header timeout");
             assert!(response.text().starts_with("42[\"e\""), "{response:?}");
         };
         tokio::join!(
@@ -231,7 +234,11 @@ mod packets {
         let node = Node::new().start().await;
         let session = node.session("alice").await;
         for seed in 0..40 {
-            let mut ws = node.client().open_engine().await.expect("it opens");
+            let mut ws = node
+                .client()
+                .open_engine()
+                .await
+                .expect("Engine.IO handshake");
             ws.send(format!("40{}", session.auth())).await;
             ws.text().await;
             let bytes = noise(seed, 300);
@@ -247,7 +254,11 @@ mod packets {
     async fn packets_before_connect_do_no_harm() {
         let node = Node::new().start().await;
         for packet in [r#"42["subscribe:trades"]"#, "41", r#"430["x"]"#, "45", "4"] {
-            let mut ws = node.client().open_engine().await.expect("it opens");
+            let mut ws = node
+                .client()
+                .open_engine()
+                .await
+                .expect("Engine.IO handshake");
             ws.send(packet).await;
             assert!(
                 matches!(ws.recv().await, Incoming::Closed(_) | Incoming::Text(_)),

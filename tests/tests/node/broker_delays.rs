@@ -37,11 +37,11 @@ async fn stop_is_replaced_despite_late_cancel_and_crash() {
     trader.run_ok("order replace stop --stop 85");
     let open_orders = async || {
         let open = exchange.get("/v2/orders").await;
-        let open = open.as_array().expect("a list").iter();
+        let open = open.as_array().expect("JSON array").iter();
         let all = open.map(|order| json!([order["qty"], order["stop_price"], order["status"]]));
         all.collect::<Vec<Value>>()
     };
-    eventually("it has another price", async || {
+    eventually("the stop has the new price", async || {
         open_orders().await == [json!(["10", "85", "new"])]
     })
     .await;
@@ -53,12 +53,12 @@ async fn stop_is_replaced_despite_late_cancel_and_crash() {
     let change = json!({"quantity": 9, "validFor": 1});
     let changed = trader.request("PATCH", "orders/stop", &change).await;
     assert_eq!(changed.map(|(status, _)| status), Some(202));
-    eventually("the broker is asked to end it", async || {
+    eventually("the cancel is pending at the broker", async || {
         open_orders().await == [json!(["10", "85", "pending_cancel"])]
     })
     .await;
     trader.kill_and_restart().await;
-    eventually("the new one is there", async || {
+    eventually("the replacement order is open", async || {
         open_orders().await == [json!(["9", "85", "new"])]
     })
     .await;
@@ -75,7 +75,7 @@ async fn moving_stop_loss_keeps_take_profit() {
     trader.run_ok("order replace both.loss --stop 90");
     let is_moved = |order: &Value| order["stopPrice"] == 90.0 && order["replaceWanted"] == false;
     trader
-        .wait_until("it is moved", "orders/both.loss", is_moved)
+        .wait_until("the stop is moved", "orders/both.loss", is_moved)
         .await;
     wait_for_state(&trader, "both.profit", "working").await;
     exchange.set_price(89).await;

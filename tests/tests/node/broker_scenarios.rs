@@ -106,7 +106,7 @@ impl Scenario {
 
     async fn rows(&self, path: &str) -> Vec<Value> {
         let rows = self.oracle("GET", path, Value::Null).await;
-        rows.as_array().expect("a list").clone()
+        rows.as_array().expect("JSON array").clone()
     }
 
     async fn positions(&self) -> BTreeMap<String, f64> {
@@ -141,7 +141,7 @@ impl Scenario {
                 _ => true,
             }
         };
-        eventually_within(STEP_TIMEOUT, "the exchange is at rest", async || {
+        eventually_within(STEP_TIMEOUT, "no open order can fill", async || {
             !self.rows("/v2/orders?limit=500").await.iter().any(can_fill)
         })
         .await;
@@ -169,7 +169,7 @@ impl Scenario {
             .trader
             .request("POST", "accounts/ann/orders", &order)
             .await;
-        let (status, placed) = response.expect("it responds");
+        let (status, placed) = response.expect("receive response");
         assert!([201, 422].contains(&status), "{order}: {placed}");
         if status == 201 {
             let path = format!("orders/{}", text(&placed["id"]));
@@ -203,7 +203,7 @@ impl Scenario {
             {},
             true
         ]);
-        let values = values.as_array().expect("a list");
+        let values = values.as_array().expect("JSON array");
         let fields = [
             "quantity",
             "limitPrice",
@@ -344,7 +344,7 @@ impl Scenario {
                 self.trader.get("accounts/ann/trades").await,
                 Totals::default(),
             );
-            let trades = statement["trades"].as_array().expect("a list");
+            let trades = statement["trades"].as_array().expect("JSON array");
             trades.iter().for_each(|trade| totals.add_trade(trade));
             totals
         };

@@ -133,7 +133,7 @@ async fn user_logs_in_to_broker_in_browser() {
         let login = trader
             .request("POST", "accounts/ann/login", &Value::Null)
             .await;
-        let login = login.expect("it answers").1;
+        let login = login.expect("receive response").1;
         urls.push(login["url"].as_str().expect("an address").to_owned());
     }
     let screenshots = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/screenshots");
@@ -247,10 +247,7 @@ async fn revoked_login_prompts_user_to_log_in_again() {
     trader.order("2", "buy 1 AAPL");
     wait_for_account_reason(&trader, "tidings-trader login ann").await;
     let notice = expect_notice(&mut ann, "login").await;
-    assert_eq!(
-        notice["text"],
-        "your login at the broker has ended: log in again"
-    );
+    assert_eq!(notice["text"], "your broker login has ended: log in again");
     assert_eq!(trader.log_in(&exchange, "allow").await.0, 200);
     expect_fills(&mut ann, "2", 1.0).await;
 }
@@ -265,7 +262,7 @@ async fn order_without_client_id_is_reconciled_not_resent() {
         let order = json!({"id": id, "symbol": "AAPL", "side": "buy", "type": "limit", "quantity": 1,
                            "limitPrice": 90});
         let placed = trader.request("POST", "accounts/ann/orders", &order).await;
-        assert_eq!(placed.expect("it answers").0, 201);
+        assert_eq!(placed.expect("receive response").0, 201);
     };
     let lose = json!({"fault": "lose_answer", "method": "POST"});
     exchange.inject_fault(lose.clone()).await;
@@ -283,7 +280,7 @@ async fn order_without_client_id_is_reconciled_not_resent() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     wait_for_state(&trader, "three", "queued").await;
     let two = trader.get("orders/two").await;
-    let reason = two["reason"].as_str().expect("it says why");
+    let reason = two["reason"].as_str().expect("error message");
     let id = reason.rsplit([' ', ',']).next().expect("a number");
     trader.run_ok(&format!("order settle two --broker-id {id}"));
     wait_for_state(&trader, "two", "working").await;
@@ -301,13 +298,13 @@ async fn orders_wait_until_user_selects_an_account() {
     exchange.request("PUT", "/exchange/schwab", several).await;
     let trader = Trader::with_account(port::address(), &node, &schwab_settings(&exchange)).await;
     let (status, account) = trader.log_in(&exchange, "allow").await;
-    let choices = account["choices"].as_array().expect("there are several");
+    let choices = account["choices"].as_array().expect("account choices");
     assert_eq!((status, choices.len()), (200, 2), "{account}");
     trader.order("1", "buy 1 AAPL");
     let awaits_choice = |order: &Value| order["reason"].to_string().contains("several accounts");
     trader
         .wait_until(
-            "it is said what the order waits for",
+            "the order is waiting for an account choice",
             "orders/1",
             awaits_choice,
         )
@@ -337,7 +334,7 @@ async fn order_is_identified_despite_wrong_id_and_clock_skew() {
                                "timeInForce": "gtc"});
         order[price] = json!(1);
         let placed = trader.request("POST", "accounts/ann/orders", &order).await;
-        assert_eq!(placed.expect("it answers").0, 201);
+        assert_eq!(placed.expect("receive response").0, 201);
         wait_for_state(&trader, id, "working").await;
     };
     place("first", "buy", "limit", "limitPrice").await;
@@ -406,5 +403,5 @@ async fn user_with_open_orders_is_notified_of_broker_outage() {
     wait_for_account_reason(&trader, "Connection refused").await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let text = expect_notice(&mut ann, "trouble").await["text"].to_string();
-    assert!(text.contains("your account at the broker is out of reach"));
+    assert!(text.contains("your broker account is unreachable"));
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 fn opt_levels(profile: &str) -> BTreeMap<&'static str, &'static str> {
     let text = include_str!("../../../Cargo.toml");
     let section = text.split_once(&format!("[profile.{profile}.package]\n"));
-    let lines = section.expect("it names some").1.lines();
+    let lines = section.expect("profile has package overrides").1.lines();
     let lines = lines.take_while(|line| !line.starts_with('['));
     lines
         .filter_map(|line| line.split_once(".opt-level = "))
@@ -18,6 +18,10 @@ fn dist_profile_fully_optimizes_every_package() {
     let shipped = opt_levels("dist");
     for name in opt_levels("release").keys() {
         let level = shipped.get(name);
-        assert_eq!(level, Some(&"3"), "`dist` inherits less for {name}");
+        assert_eq!(
+            level,
+            Some(&"3"),
+            "`dist` inherits a lower opt-level for {name}"
+        );
     }
 }

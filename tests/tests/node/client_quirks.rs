@@ -129,10 +129,10 @@ async fn drain_sends_close_frame_only_to_browsers() {
             Some(agent) => program.header("User-Agent", agent),
             None => program,
         };
-        native_clients.push(program.connect().await.expect("it connects"));
+        native_clients.push(program.connect().await.expect("connect"));
     }
     let page = node.client().header("Origin", &node.public_url());
-    let mut page = page.connect().await.expect("it connects");
+    let mut page = page.connect().await.expect("connect");
     node.signal_term();
     for mut program in native_clients {
         assert_eq!(program.wait_for_end().await, SocketEnd::Closed(None));
@@ -221,7 +221,7 @@ fn is_post_answered_first(address: &str, post: &str) -> bool {
     let open = || TcpStream::connect(address).expect("a connection");
     let (polls, posts) = (open(), open());
     let limited = polls.set_read_timeout(Some(DEFAULT_TIMEOUT));
-    limited.expect("a limit");
+    limited.expect("set read timeout");
     send_request(&polls, "GET", "", "");
     let opened = read_response(&polls);
     let sid = opened.split('"').nth(3).unwrap_or_default();
@@ -264,7 +264,7 @@ async fn channel_parameter_can_allow_any_text() {
                 [channels.plain]\nrooms = [\"plain:{room}\"]\n";
     let node = Node::new().config("auth.mode", "none").tables(chat);
     let node = node.start().await;
-    let mut client = node.client().connect().await.expect("it connects");
+    let mut client = node.client().connect().await.expect("connect");
     for room in ["my room", "général", "日本語", "🎲"] {
         let response = client.call("subscribe:chat", json!({"room": room})).await;
         assert_eq!(response["joined"], json!([room]), "{response}");
@@ -302,13 +302,13 @@ async fn silent_connections_are_evicted_for_active_callers() {
     let mut silent = Vec::new();
     for _ in 0..SILENT_CONNECTIONS {
         let connected = tokio::net::TcpStream::connect(node.private()).await;
-        silent.push(connected.expect("it listens"));
+        silent.push(connected.expect("TCP connect"));
     }
     let health = tokio::time::timeout(
         Duration::from_secs(5),
         RawHttp::get(node.private(), "/health"),
     );
-    assert_eq!(health.await.expect("it is answered").status, 200);
+    assert_eq!(health.await.expect("receive response").status, 200);
 }
 
 /// A client may send an ack long after the node has restarted, identified only by its ack id.
@@ -317,13 +317,17 @@ async fn ack_ids_differ_across_restarts() {
     let mut node = start_without_auth().await;
     let mut ack_ids = HashSet::new();
     for _ in 0..2 {
-        let mut client = node.client().open_engine().await.expect("it opens");
+        let mut client = node
+            .client()
+            .open_engine()
+            .await
+            .expect("Engine.IO handshake");
         client.send("40").await;
         assert!(client.text_skipping_pings().await.starts_with("40{"));
         let send_ack = async {
             let packet = client.text_skipping_pings().await;
             let parts = packet.strip_prefix("42").and_then(|it| it.split_once('['));
-            let ack_id = parts.expect("a question").0;
+            let ack_id = parts.expect("event with ack id").0;
             client.send(format!("43{ack_id}[\"this\"]")).await;
             ack_id.to_owned()
         };

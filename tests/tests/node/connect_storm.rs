@@ -24,7 +24,10 @@ async fn all_simultaneous_connects_are_accepted() {
     let mut clients: Vec<SioClient> = Vec::new();
     while let Some(result) = connecting.join_next().await {
         clients.push(result.expect("no panic").unwrap_or_else(|failure| {
-            panic!("after {} came, one was refused: {failure:?}", clients.len())
+            panic!(
+                "connect failed after {} clients: {failure:?}",
+                clients.len()
+            )
         }));
     }
     assert!(clients.iter().all(|client| client.pid().is_some()));

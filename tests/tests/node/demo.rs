@@ -35,7 +35,7 @@ impl Demo {
 
     /// Starts the demo from the binary at `program`.
     async fn start_binary(program: &Path) -> Demo {
-        let home = tempfile::tempdir().expect("a temporary folder can be made");
+        let home = tempfile::tempdir().expect("create temp dir");
         let port = free_port_pair();
         let process = spawn(program, &home, port);
         let mut demo = Demo {
@@ -60,9 +60,9 @@ impl Demo {
     /// Kills the trader through its pid file, as the demo instructs users to.
     fn kill_trader(&self) {
         let path = self.home.path().join("tidings-demo/trader/pid");
-        let pid = std::fs::read_to_string(path).expect("the executor runs");
-        let pid = Pid::from_raw(pid.parse().expect("a number")).expect("a process");
-        kill_process(pid, Signal::KILL).expect("it runs");
+        let pid = std::fs::read_to_string(path).expect("read trader pid file");
+        let pid = Pid::from_raw(pid.parse().expect("a number")).expect("valid pid");
+        kill_process(pid, Signal::KILL).expect("process is running");
     }
 
     async fn wait_for_port(&mut self) -> u16 {
@@ -90,7 +90,7 @@ fn spawn(program: &Path, home: &TempDir, port: u16) -> Process {
 /// demo restarts.
 fn free_port_pair() -> u16 {
     static DEMOS: AtomicU16 = AtomicU16::new(0);
-    let first = 20_000 + u16::try_from(std::process::id() % 10_000).expect("it is small");
+    let first = 20_000 + u16::try_from(std::process::id() % 10_000).expect("offset fits in u16");
     // Start each demo at a different offset, since another test may be about to bind the ports that
     // it found.
     let first = first + 100 * DEMOS.fetch_add(1, Relaxed);
@@ -110,9 +110,9 @@ fn tests_dir() -> PathBuf {
 
 #[tokio::test]
 async fn demo_runs_without_trader_binary() {
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let program = dir.path().join("tidings");
-    std::fs::copy(binary(), &program).expect("there is room");
+    std::fs::copy(binary(), &program).expect("copy binary");
     let demo = Demo::start_binary(&program).await;
     let log = demo.process.log();
     assert!(
@@ -124,7 +124,7 @@ async fn demo_runs_without_trader_binary() {
     let headers = [("Content-Type", "application/json")];
     let login = RawHttp::once(&address, "POST", "/auth/login", &headers, login).await;
     let client = Connector::to(&address).auth(login.json()).connect().await;
-    let mut client = client.expect("she is let in");
+    let mut client = client.expect("connect");
     // The page treats this error as "no trader".
     let ack = client.call("order:list", Value::Null).await;
     assert_eq!(ack["error"]["code"], "unknown_event", "{ack}");
@@ -136,10 +136,10 @@ async fn demo_page_survives_restart() {
     let log = demo.process.log();
     assert!(
         log.contains("alice") && log.contains("alice-demo"),
-        "no password is printed:\n{log}"
+        "the demo did not print its login:\n{log}"
     );
     let screenshots = tests_dir().join("../target/screenshots");
-    let screenshots = screenshots.to_str().expect("a path in UTF-8");
+    let screenshots = screenshots.to_str().expect("UTF-8 path");
     let url = format!("http://127.0.0.1:{}/", demo.port);
     let mut child = Command::new("node")
         .arg(Path::new("browser/demo.mjs"))
@@ -150,8 +150,8 @@ async fn demo_page_survives_restart() {
         .kill_on_drop(true)
         .spawn()
         .expect("node can be started");
-    let mut input = child.stdin.take().expect("it was asked for");
-    let mut lines = BufReader::new(child.stdout.take().expect("it was asked for")).lines();
+    let mut input = child.stdin.take().expect("stdio is piped");
+    let mut lines = BufReader::new(child.stdout.take().expect("stdio is piped")).lines();
     let mut output = String::new();
     let watching = async {
         while let Ok(Some(line)) = lines.next_line().await {
@@ -162,9 +162,12 @@ async fn demo_page_survives_restart() {
                 "KILL-NOW" => demo.kill_trader(),
                 _ => continue,
             }
-            input.write_all(b"done\n").await.expect("the driver reads");
+            input
+                .write_all(b"done\n")
+                .await
+                .expect("write to browser script");
         }
-        child.wait().await.expect("a child can be waited for")
+        child.wait().await.expect("wait for child process")
     };
     let status = timeout(BROWSER_TIMEOUT, watching).await;
     assert!(

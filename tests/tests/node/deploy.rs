@@ -57,10 +57,10 @@ impl FakeHost {
     /// Creates a host with a healthy node and an existing environment file.
     fn new() -> FakeHost {
         let host = FakeHost {
-            home: tempfile::tempdir().expect("a temporary folder can be made"),
+            home: tempfile::tempdir().expect("create temp dir"),
         };
         for dir in ["bin", "data/store", "backups", "credstore"] {
-            fs::create_dir_all(host.path(dir)).expect("it can be made");
+            fs::create_dir_all(host.path(dir)).expect("create dir");
         }
         host.write_file("config", "");
         host.write_file("environment", "BEFORE=1\n");
@@ -91,7 +91,7 @@ impl FakeHost {
     }
 
     fn write_file(&self, name: &str, text: &str) {
-        fs::write(self.path(name), text).expect("it can be written");
+        fs::write(self.path(name), text).expect("write file");
     }
 
     fn read(&self, name: &str) -> String {
@@ -102,7 +102,7 @@ impl FakeHost {
         let path = format!("bin/{name}");
         self.write_file(&path, text);
         let mode = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(self.path(&path), mode).expect("it is ours");
+        fs::set_permissions(self.path(&path), mode).expect("set permissions");
     }
 
     /// Deploys `env_file` while the calls in `fails` fail. Returns the exit code and output.
@@ -127,7 +127,7 @@ impl FakeHost {
         ] {
             script.arg(option).arg(self.path(name));
         }
-        let path = std::env::var("PATH").expect("there is a PATH");
+        let path = std::env::var("PATH").expect("PATH is set");
         let output = script
             .arg("--required")
             .arg(root().join("packaging/environment.example"))
@@ -138,7 +138,7 @@ impl FakeHost {
             .env("UNIT", root().join("systemd/tidings.service"))
             .process_group(0)
             .output()
-            .expect("bash runs it");
+            .expect("run deploy script");
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let code = output.status.code().unwrap_or(-1);
         (code, printed + &String::from_utf8_lossy(&output.stderr))
@@ -184,8 +184,12 @@ fn successful_deploy_runs_all_steps() {
     ];
     assert_eq!(host.calls(), calls);
     assert_eq!(host.read("environment"), VALID_ENV);
-    let mode = fs::metadata(host.path("environment")).expect("it is there");
-    assert_eq!(mode.permissions().mode() & 0o777, 0o600, "it holds secrets");
+    let mode = fs::metadata(host.path("environment")).expect("file exists");
+    assert_eq!(
+        mode.permissions().mode() & 0o777,
+        0o600,
+        "the environment file holds secrets"
+    );
     assert!(!host.path("environment.before").exists());
     assert!(!host.path("environment.new").exists());
     // Command lines are world-readable, so they must not contain secrets.
@@ -259,9 +263,9 @@ fn env_file_may_have_multiline_values_and_crlf() {
         "# a comment \\\nthat goes on\nA=\"one\ntwo \\\" three\"\nB='four\nfive'\nC=six\\\nseven\n";
     let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + multiline), &["tidings check"]);
     assert_eq!(code, 1, "{printed}");
-    assert!(printed.contains("✓ "), "the file is understood: {printed}");
+    assert!(printed.contains("✓ "), "env file was not parsed: {printed}");
     let (_, printed) = host.deploy(&VALID_ENV.replace('\n', "\r\n"), &["tidings check"]);
-    assert!(printed.contains("✓ "), "the file is understood: {printed}");
+    assert!(printed.contains("✓ "), "env file was not parsed: {printed}");
     let (code, printed) = host.deploy(&(VALID_ENV.to_owned() + "A=\"one\ntwo\n"), &[]);
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("line 3"), "{printed}");
@@ -281,7 +285,7 @@ fn systemd_credential_satisfies_required_variable() {
 #[test]
 fn directory_is_rejected_as_env_file() {
     let host = FakeHost::new();
-    fs::create_dir(host.path("new")).expect("it can be made");
+    fs::create_dir(host.path("new")).expect("create dir");
     let (code, printed) = host.run(Command::new(root().join("packaging/deploy")));
     assert_eq!(code, 1, "{printed}");
     assert!(printed.contains("is a folder"), "{printed}");
@@ -309,7 +313,7 @@ fn killed_deploy_keeps_its_backup_and_blocks_the_next() {
     for before in ["BEFORE=1\n", ""] {
         let host = FakeHost::new();
         if before.is_empty() {
-            fs::remove_file(host.path("environment")).expect("it is there");
+            fs::remove_file(host.path("environment")).expect("file exists");
         }
         host.signal_on_restart("KILL");
         assert_eq!(host.deploy(VALID_ENV, &[]).0, -1);
@@ -419,8 +423,8 @@ fn unhealthy_node_is_rolled_back() {
 #[test]
 fn failed_first_deploy_leaves_no_files() {
     let host = FakeHost::new();
-    fs::remove_dir(host.path("data/store")).expect("it is there");
-    fs::remove_file(host.path("environment")).expect("it is there");
+    fs::remove_dir(host.path("data/store")).expect("file exists");
+    fs::remove_file(host.path("environment")).expect("file exists");
     host.write_file("state", "inactive\n");
     let (code, printed) = host.deploy(VALID_ENV, &["systemctl restart"]);
     assert_eq!(code, 1, "{printed}");

@@ -71,7 +71,7 @@ fn no_link_is_broken() {
         let text = read(&page);
         for link in links(&text) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let dir = page.parent().expect("a page lies in a folder");
+            let dir = page.parent().expect("page has a parent dir");
             let target = match file {
                 "" => page.clone(),
                 file => dir.join(file),
@@ -104,8 +104,8 @@ fn code_map_lists_every_module() {
         let map = text.split(&heading).nth(1).expect("each crate has a map");
         let map = map.split("\n#").next().unwrap_or_default();
         let dir = root().join(name).join("src");
-        for entry in fs::read_dir(&dir).expect("the sources are there") {
-            let entry = entry.expect("a folder can be read");
+        for entry in fs::read_dir(&dir).expect("read source dir") {
+            let entry = entry.expect("read dir entry");
             let file = entry.file_name().into_string().expect("UTF-8");
             let slash = if entry.path().is_dir() { "/" } else { "" };
             let known = file == "lib.rs" || map.contains(&format!("`{file}{slash}`"));
@@ -115,7 +115,8 @@ fn code_map_lists_every_module() {
             let named = named.split('|').next().unwrap_or_default();
             for part in named.split('`').step_by(2) {
                 let exists = dir.join(part).exists();
-                missing.extend((!exists).then(|| format!("{name}/src/{part}, which is gone")));
+                missing
+                    .extend((!exists).then(|| format!("{name}/src/{part}, which does not exist")));
             }
         }
     }
@@ -269,7 +270,7 @@ async fn hook_server_examples_respond_and_verify_signatures() {
         let body = br#"{"events":[]}"#;
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
-            .expect("it is late")
+            .expect("clock is after the Unix epoch")
             .as_secs();
         let replayed = signature(SECRET, now - 301, body);
         let good = signature(SECRET, now, body);
@@ -293,10 +294,10 @@ fn signature(secret: &str, at: u64, body: &[u8]) -> String {
                 print(hmac.new(a[0], a[1] + b'.' + a[2], hashlib.sha256).hexdigest())";
     let output = std::process::Command::new("python3")
         .args(["-c", code, secret, &at.to_string()])
-        .arg(str::from_utf8(body).expect("it is text"))
+        .arg(str::from_utf8(body).expect("valid UTF-8"))
         .output()
-        .expect("there is a python3");
-    let hex = String::from_utf8(output.stdout).expect("it is text");
+        .expect("run python3");
+    let hex = String::from_utf8(output.stdout).expect("valid UTF-8");
     format!("t={at},v1={}", hex.trim())
 }
 
@@ -337,7 +338,7 @@ impl Example {
         let code = block("test", name);
         let expected = find_block("prints", name).map(|block| block.text);
         let expected = expected.unwrap_or_default();
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let (interpreter, file) = match code.language() {
             "js" => (PathBuf::from("node"), "example.mjs"),
             "python" => (root().join(".tools/venv/bin/python"), "example.py"),
@@ -353,8 +354,8 @@ impl Example {
             "no tests/node_modules: run `tests/run --setup` first"
         );
         std::os::unix::fs::symlink(packages, dir.path().join("node_modules"))
-            .expect("the test's folder can be written");
-        fs::write(dir.path().join(file), code.text).expect("the test's folder can be written");
+            .expect("write to temp dir");
+        fs::write(dir.path().join(file), code.text).expect("write to temp dir");
         let port = env.iter().find(|(name, _)| *name == "PORT");
         let server_args = port.filter(|_| file.ends_with(".php"));
         let server_args =
@@ -411,9 +412,9 @@ impl Example {
     async fn expect_success(mut self) {
         let status = timeout(DEFAULT_TIMEOUT, self.child.wait())
             .await
-            .expect("it ends in time");
+            .expect("example exits before timeout");
         assert!(
-            status.expect("a child can be waited for").success(),
+            status.expect("wait for child process").success(),
             "{}",
             self.name
         );
@@ -468,7 +469,10 @@ pub(super) fn blocks() -> Vec<CodeBlock> {
     let mut blocks = Vec::new();
     let root = root();
     for path in pages() {
-        let page = path.strip_prefix(&root).expect("it is ours").display();
+        let page = path
+            .strip_prefix(&root)
+            .expect("page is inside the repository")
+            .display();
         let page = page.to_string();
         if page != "README.md" && !page.starts_with("docs/") {
             continue;
@@ -501,9 +505,9 @@ fn pages() -> Vec<PathBuf> {
     .iter()
     .map(|page| root.join(page))
     .collect();
-    let docs = fs::read_dir(root.join("docs")).expect("there are docs");
+    let docs = fs::read_dir(root.join("docs")).expect("read docs dir");
     pages.extend(
-        docs.map(|entry| entry.expect("docs can be read").path())
+        docs.map(|entry| entry.expect("read dir entry").path())
             .filter(|path| path.extension().is_some_and(|extension| extension == "md")),
     );
     pages
@@ -550,16 +554,13 @@ fn read(path: &Path) -> String {
 
 pub(super) fn root() -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    tests
-        .parent()
-        .expect("the tests lie in the workspace")
-        .to_owned()
+    tests.parent().expect("tests dir has a parent").to_owned()
 }
 
 #[test]
 fn doctor_and_alerts_cite_existing_doc_sections() {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let doctor = std::fs::read_dir(root.join("daemon/src/cli/doctor")).expect("a folder");
+    let doctor = std::fs::read_dir(root.join("daemon/src/cli/doctor")).expect("directory");
     let files = doctor.map(|entry| entry.expect("an entry").path());
     let others = [
         "daemon/src/cli/doctor.rs",

@@ -15,7 +15,7 @@ use tidings_tests::{Certificate, Mongod, Node, RunningNode, eventually};
 /// Formats each finding of a JSON report as `mark about what → advice`.
 fn lines(report: &str) -> Vec<String> {
     let report: Value = serde_json::from_str(report).unwrap_or_else(|e| panic!("{e}: {report}"));
-    let findings = report["findings"].as_array().expect("there are findings");
+    let findings = report["findings"].as_array().expect("findings array");
     let text = |it: &Value, key: &str| it[key].as_str().unwrap_or_default().to_owned();
     let line = |it: &Value| {
         let [mark, about, what] = ["mark", "about", "what"].map(|key| text(it, key));
@@ -23,7 +23,7 @@ fn lines(report: &str) -> Vec<String> {
     };
     let lines: Vec<_> = findings.iter().map(line).collect();
     for line in lines.iter().filter(|line| !line.starts_with("ok ")) {
-        assert!(!line.ends_with("→ "), "it says what to do: {line}");
+        assert!(!line.ends_with("→ "), "finding has no advice: {line}");
     }
     lines
 }
@@ -48,7 +48,7 @@ fn assert_finding(lines: &[String], pattern: &str) {
 }
 
 fn chmod(path: &Path, mode: u32) {
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it is this user's");
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("set permissions");
 }
 
 #[tokio::test]
@@ -59,8 +59,8 @@ async fn healthy_node_has_no_problems() {
     assert!(!out.contains("problem "), "{out}");
     let (_, out, _) = node.command(&["doctor", "--json"], "");
     let lines = lines(&out);
-    assert_finding(&lines, "ok node it runs and is well");
-    assert_finding(&lines, "ok store the node says that it is well");
+    assert_finding(&lines, "ok node running and healthy");
+    assert_finding(&lines, "ok store the node reports it as healthy");
     assert_finding(
         &lines,
         &format!("ok ports listen.public … {}", node.public()),
@@ -72,7 +72,7 @@ async fn healthy_node_has_no_problems() {
 #[tokio::test]
 async fn commands_reach_running_node_despite_invalid_config() {
     let mut node = Node::new().start().await;
-    let temp_dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let temp_dir = tempfile::tempdir().expect("create temp dir");
     let path = |name: &str| {
         temp_dir
             .path()
@@ -84,7 +84,7 @@ async fn commands_reach_running_node_despite_invalid_config() {
     let (file, backup) = (path("bad.toml"), path("backup"));
     let dir = node.data_dir();
     let text = format!("[node]\ndata_dir = {dir:?}\n[cluster]\nseeds = [\"127.0.0.1:1\"]\n");
-    std::fs::write(&file, text).expect("it can be written");
+    std::fs::write(&file, text).expect("write file");
     let commands: [&[&str]; 4] = [
         &["health"],
         &["user", "list"],
@@ -140,29 +140,32 @@ async fn commands_fail_when_config_file_is_missing() {
 
 #[tokio::test]
 async fn reports_used_ports_writable_dir_and_store_leftovers() {
-    let taken = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let address = taken.local_addr().expect("it is bound").to_string();
+    let taken = TcpListener::bind("127.0.0.1:0").expect("bind to a free port");
+    let address = taken.local_addr().expect("socket is bound").to_string();
     let node = Node::new().config("listen.private", address.as_str());
     let dir = node.data_dir();
-    fs::create_dir_all(dir.join("store/sled")).expect("the folder can be made");
+    fs::create_dir_all(dir.join("store/sled")).expect("create dir");
     chmod(&dir, 0o777);
-    fs::create_dir(dir.join("store.kept-2026-01-01T00:00:00Z")).expect("it can be made");
-    fs::write(dir.join("store/sled/db"), "").expect("it can be written");
+    fs::create_dir(dir.join("store.kept-2026-01-01T00:00:00Z")).expect("create dir");
+    fs::write(dir.join("store/sled/db"), "").expect("write file");
     let (status, found) = run_doctor(&node);
     assert_eq!(status.code(), Some(1));
-    assert_finding(&found, "ok node none runs");
+    assert_finding(&found, "ok node no node is running");
     assert_finding(
         &found,
         &format!("problem ports listen.private … {address} … ss -lnptu"),
     );
     assert_finding(&found, "warning data folder … mode 777 … chmod go-w");
-    assert_finding(&found, "warning store 1 copies");
-    fs::create_dir(dir.join("store.restoring")).expect("it can be made");
+    assert_finding(&found, "warning store found 1 copies");
+    fs::create_dir(dir.join("store.restoring")).expect("create dir");
     let (_, found) = run_doctor(&node);
-    assert_finding(&found, "warning store … store.restoring … remove it");
-    fs::write(dir.join("store/damaged"), "").expect("it can be written");
+    assert_finding(&found, "warning store … store.restoring … delete it");
+    fs::write(dir.join("store/damaged"), "").expect("write file");
     let (_, found) = run_doctor(&node);
-    assert_finding(&found, "problem store damage was found … tidings restore");
+    assert_finding(
+        &found,
+        "problem store corruption was detected … tidings restore",
+    );
 }
 
 /// Runs `doctor` with a config that has only the node's data directory and a different listen
@@ -170,8 +173,8 @@ async fn reports_used_ports_writable_dir_and_store_leftovers() {
 fn findings_with_other_config(node: &RunningNode) -> Vec<String> {
     let dir = node.data_dir();
     let text = format!("listen.public = '127.0.0.1:1'\nnode.data_dir = {dir:?}\n");
-    let edited = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-    fs::write(edited.path(), text).expect("it can be written");
+    let edited = tempfile::NamedTempFile::new().expect("create temp file");
+    fs::write(edited.path(), text).expect("write file");
     let edited = edited.path().to_str().expect("UTF-8");
     let (_, out, _) = node.command(&["doctor", "--json", "--config", edited], "");
     lines(&out)
@@ -181,7 +184,7 @@ fn findings_with_other_config(node: &RunningNode) -> Vec<String> {
 #[tokio::test]
 async fn reports_hung_node_and_config_drift() {
     let node = Node::new().start().await;
-    let warning = "warning ports listen.public = 127.0.0.1:1, and the node listens on";
+    let warning = "warning ports listen.public = 127.0.0.1:1, but the node listens on";
     let warning = format!("{warning} … {} … restart the node", node.public());
     assert_finding(&findings_with_other_config(&node), &warning);
     node.freeze();
@@ -190,7 +193,7 @@ async fn reports_hung_node_and_config_drift() {
     let found = lines(&out);
     assert_finding(&found, "problem node … did not answer … systemctl restart");
     assert_finding(&found, "ok ports listen.public: the node listens on");
-    assert_finding(&found, "ok store a node has it open");
+    assert_finding(&found, "ok store in use by a running node");
     assert!(!out.contains("as the node's user"), "{out}");
     node.thaw();
 }
@@ -217,7 +220,7 @@ async fn recognizes_advertised_cluster_address() {
 async fn ignores_stale_addresses_while_node_starts() {
     let node = cluster_node("a", &new_key());
     let dir = node.data_dir();
-    fs::create_dir_all(&dir).expect("the folder can be made");
+    fs::create_dir_all(&dir).expect("create dir");
     let file = dir.join("listening.json");
     let file = file.to_str().expect("UTF-8");
     let stale = r#"{"public":"127.0.0.1:1","private":"127.0.0.1:2"}"#;
@@ -227,12 +230,12 @@ async fn ignores_stale_addresses_while_node_starts() {
         .config("cluster.seeds", json!([port::address()]))
         .wrapper(&["sh", "-c", &wrapper, file])
         .launch();
-    eventually("it begins", async || {
+    eventually("doctor reports that the node is starting", async || {
         // Omit the cluster settings, or `doctor` would also wait for the unreachable seed.
         let found = findings_with_other_config(&node);
         let stale = "listens on 127.0.0.1:1 ";
         assert!(!found.iter().any(|line| line.contains(stale)), "{found:#?}");
-        let starting = "does not say yet where it listens";
+        let starting = "has not reported its listeners yet";
         found.iter().any(|line| line.contains(starting))
     })
     .await;
@@ -243,11 +246,11 @@ async fn ignores_stale_addresses_while_node_starts() {
 async fn skips_port_and_store_checks_without_data_dir_access() {
     let node = Node::new();
     let dir = node.data_dir();
-    fs::write(&dir, "no folder").expect("it can be written");
+    fs::write(&dir, "no folder").expect("write file");
     let (status, found) = run_doctor(&node);
     assert_eq!(status.code(), Some(1));
-    assert_finding(&found, "problem node … must be a folder");
-    assert_finding(&found, "warning ports not looked at");
+    assert_finding(&found, "problem node … must be a directory");
+    assert_finding(&found, "warning ports skipped");
 }
 
 #[tokio::test]
@@ -255,7 +258,10 @@ async fn reports_unclean_shutdown() {
     let mut node = Node::new().start().await;
     node.kill9();
     let out = node.run_ok(&["doctor", "--json"], "");
-    assert_finding(&lines(&out), "warning store the last run did not close it");
+    assert_finding(
+        &lines(&out),
+        "warning store not closed cleanly by the last run",
+    );
     node.start_again().await;
 }
 
@@ -274,20 +280,20 @@ async fn reports_expiring_certificates_and_world_readable_keys() {
     chmod(Path::new(&node.file("key.pem", &good.key)), 0o644);
     assert_finding(
         &run_doctor(&node).1,
-        "warning certificate everybody may read tls.key … chmod o-rwx",
+        "warning certificate tls.key … accessible to all users … chmod o-rwx",
     );
     let expiring = Certificate::valid_for_days(80, 3);
     assert_finding(
         &run_doctor(&with(&expiring, &expiring.key)).1,
-        "warning certificate it ends at",
+        "warning certificate expires at",
     );
     let expired = Certificate::valid_between(-80, -1);
     let (status, found) = run_doctor(&with(&expired, &expired.key));
-    assert_finding(&found, "problem certificate it ended at");
+    assert_finding(&found, "problem certificate expired at");
     assert_eq!(status.code(), Some(1));
     let early = Certificate::valid_between(1, 80);
     let (status, found) = run_doctor(&with(&early, &early.key));
-    assert_finding(&found, "problem certificate it is valid only from … clock");
+    assert_finding(&found, "problem certificate not valid before … clock");
     assert_eq!(status.code(), Some(1));
     let found = run_doctor(&with(&good, &expired.key)).1;
     assert_finding(
@@ -313,7 +319,7 @@ async fn probes_cluster_seeds_without_side_effects() {
     let (status, found) = run_doctor(&joining_node(&key));
     assert_eq!(status.code(), Some(1));
     let address = one.cluster_address();
-    assert_finding(&found, &format!("ok cluster … {address} … answers"));
+    assert_finding(&found, &format!("ok cluster … {address} … is reachable"));
     assert_finding(
         &found,
         "problem cluster 127.0.0.1 … no answer within 3 s … UDP",
@@ -339,7 +345,7 @@ async fn reports_unreachable_mongodb_and_missing_privileges() {
     let unreachable = Node::new().config("mongodb.uri", "mongodb://u:secret-word@127.0.0.1:1/app");
     let (status, found) = run_doctor(&unreachable);
     assert_eq!(status.code(), Some(1));
-    assert_finding(&found, "problem mongodb … cannot be reached … firewalls");
+    assert_finding(&found, "problem mongodb … cannot be reached … no firewall");
     assert!(!found.join("").contains("secret-word"));
 
     let mongod = Mongod::with_users().await;
@@ -355,21 +361,25 @@ async fn reports_unreachable_mongodb_and_missing_privileges() {
     };
     let node = |uri: String| Node::new().config("mongodb.uri", uri);
     let found = run_doctor(&node(uri("reader:reader-password", "app"))).1;
-    assert_finding(&found, "ok mongodb all  … rights");
+    assert_finding(&found, "ok mongodb all  … privileges");
     let streams = "[[mongodb.streams]]\nname = 's'\ncollection = 'c'\nevent = 'e'\nroom = 'r'\n";
     let found = run_doctor(&node(uri("reader:reader-password", "app")).tables(streams)).1;
-    let missing = "problem mongodb no right to insert on app.tidings_leases … streams … readWrite";
+    let missing =
+        "problem mongodb missing privilege insert on app.tidings_leases … streams … readWrite";
     assert_finding(&found, missing);
     let found = run_doctor(&node(uri("reader:reader-password", "other"))).1;
     assert_finding(
         &found,
-        "problem mongodb no right to find on other.sessions … logins",
+        "problem mongodb missing privilege find on other.sessions … logins",
     );
     let found = run_doctor(&node(uri("reader:wrong", "app"))).1;
     assert_finding(&found, "problem mongodb access was refused … password");
     let open = node(format!("mongodb://{}/app", mongod.address()));
     let found = run_doctor(&open).1;
-    assert_finding(&found, "problem mongodb no right to find on app.sessions");
+    assert_finding(
+        &found,
+        "problem mongodb missing privilege find on app.sessions",
+    );
 }
 
 #[tokio::test]
@@ -378,14 +388,17 @@ async fn reports_snapshot_filters_that_match_no_document() {
     let database = mongod.database("app").await;
     let put = async |collection: &str, document| {
         let documents = database.collection(collection);
-        documents.insert_one(document).await.expect("it is written");
+        documents
+            .insert_one(document)
+            .await
+            .expect("insert document");
     };
     put("portfolios", doc! { "user_id": "alice", "cash": 5 }).await;
     put("trades", doc! { "userId": "alice" }).await;
     let node = Node::new().config("mongodb.uri", format!("mongodb://{}/app", mongod.address()));
     let (status, found) = run_doctor(&node);
     assert!(status.success(), "{found:#?}");
-    let missing = "warning mongodb no document of app.portfolios has the field userId";
+    let missing = "warning mongodb no document in app.portfolios has the field userId";
     let named = format!("{missing} … channels.portfolio.snapshot");
     assert_finding(&found, &named);
     // No warning for watchlists (empty collection) or trades (correct field).
@@ -396,7 +409,7 @@ async fn reports_snapshot_filters_that_match_no_document() {
     let found = run_doctor(&node).1;
     assert_finding(
         &found,
-        "warning mongodb the filter userId={user} matches no document of app.watchlists",
+        "warning mongodb the filter userId={user} matches no document in app.watchlists",
     );
     let named = |line: &&String| line.contains("matches no document");
     assert_eq!(found.iter().filter(named).count(), 1, "{found:#?}");

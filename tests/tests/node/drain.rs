@@ -13,7 +13,7 @@ async fn drain_closes_transports_so_clients_reconnect() {
     let mut client = node.connect_new_session("alice").await;
     node.signal_term();
     let SocketEnd::Closed(frame) = client.wait_for_end().await else {
-        panic!("DISCONNECT would keep the client away for good")
+        panic!("got DISCONNECT, after which clients do not reconnect")
     };
     if let Some((code, reason)) = frame {
         assert_eq!((code, reason.as_str()), (1013, "shutting_down"));
@@ -76,7 +76,11 @@ async fn drain_rejects_new_clients_with_retry_after() {
 async fn drain_meets_deadline_despite_stalled_client() {
     let mut node = Node::new().config("drain.deadline", "2s").start().await;
     let alice = node.session("alice").await;
-    let mut stuck = node.client().open_engine().await.expect("it opens");
+    let mut stuck = node
+        .client()
+        .open_engine()
+        .await
+        .expect("Engine.IO handshake");
     stuck.send(format!("40{}", alice.auth())).await;
     stuck.text().await;
     let filler = "x".repeat(100_000);

@@ -138,7 +138,11 @@ mod arguments {
     async fn numbers_and_key_order_are_preserved() {
         let node = Node::new().start().await;
         let session = node.session("alice").await;
-        let mut ws = node.client().open_engine().await.expect("it opens");
+        let mut ws = node
+            .client()
+            .open_engine()
+            .await
+            .expect("Engine.IO handshake");
         ws.send(format!("40{}", session.auth())).await;
         ws.text().await;
         let data = r#"{"price":12345678901234567890.10,"b":1e400,"a":"\u00e9"}"#;
@@ -166,19 +170,19 @@ mod acknowledgements {
         let send_ack = async {
             let event = alice.expect("ask").await;
             alice
-                .ack(event.id.expect("an answer is wanted"), json!([{"yes": 1}]))
+                .ack(event.id.expect("event has an ack id"), json!([{"yes": 1}]))
                 .await;
         };
         let ((status, response), ()) =
             tokio::join!(node.api("POST", "/api/v1/emit", emit), send_ack);
         assert_eq!(status, 200, "{response}");
-        let responses = response["responses"].as_array().expect("a list");
+        let responses = response["responses"].as_array().expect("JSON array");
         assert_eq!(responses.len(), 1, "{response}");
         assert!(
             response["responses"].to_string().contains(r#"{"yes":1}"#),
             "{response}"
         );
-        let missing = response["missing"].as_array().expect("a list");
+        let missing = response["missing"].as_array().expect("JSON array");
         assert_eq!(missing.len(), 1, "{response}");
         assert!(
             response["missing"].to_string().contains(bob.sid()),
@@ -226,7 +230,7 @@ mod bulk {
         ]);
         let (status, response) = node.api("POST", "/api/v1/emit/batch", batch).await;
         assert!(matches!(status, 200 | 202), "{status} {response}");
-        let results = response["results"].as_array().expect("a list");
+        let results = response["results"].as_array().expect("JSON array");
         assert_eq!(results.len(), 3, "{response}");
         assert!(
             results[0]["id"].is_string() && results[2]["id"].is_string(),
@@ -284,7 +288,7 @@ mod bulk {
         );
         http.send_bytes(head.as_bytes())
             .await
-            .expect("the head is taken");
+            .expect("send request head");
         let mut alice = node.connect_new_session("alice").await;
         for n in 0..3 {
             let line = format!("{}\n", json!({"user": "alice", "event": "e", "data": n}));
@@ -297,7 +301,7 @@ mod bulk {
         http.send_bytes(b"0\r\n\r\n")
             .await
             .expect("the stream is open");
-        let response = http.response().await.expect("an answer");
+        let response = http.response().await.expect("receive response");
         assert_eq!(response.text().lines().count(), 3, "{}", response.text());
     }
 }

@@ -100,14 +100,14 @@ async fn redis_connection_keeps_order() {
         format!("PUBLISH socketio {event}\r\n")
     });
     let commands = format!("AUTH {API_KEY}\r\n{}QUIT\r\n", events.collect::<String>());
-    let mut stream = TcpStream::connect(&address).await.expect("it listens");
+    let mut stream = TcpStream::connect(&address).await.expect("TCP connect");
     stream
         .write_all(commands.as_bytes())
         .await
-        .expect("it is read");
+        .expect("write to socket");
     let mut replies = String::new();
     let read = timeout(DEFAULT_TIMEOUT, stream.read_to_string(&mut replies)).await;
-    read.expect("it answers in time").expect("it is text");
+    read.expect("replies before timeout").expect("valid UTF-8");
     assert_eq!(replies.matches(":1\r\n").count(), EVENTS, "{replies}");
     expect_all(&mut ann).await;
 }

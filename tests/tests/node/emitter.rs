@@ -32,7 +32,7 @@ async fn trades_arrive_once_and_in_order_across_node_crashes() {
         backend.wait_for_line("all there true troubles true").await;
         let path = "/api/v1/rooms/trades:ann/history?limit=1000";
         let history = node.get(path).await;
-        let events = history["events"].as_array().expect("a list");
+        let events = history["events"].as_array().expect("JSON array");
         let numbers: Vec<_> = events.iter().map(|it| it["args"][0]["n"].clone()).collect();
         let expected: Vec<_> = (0..1000).map(Value::from).collect();
         assert_eq!(numbers, expected, "{file}");
@@ -69,7 +69,7 @@ async fn each_emitter_method_reaches_its_targets() {
             let mut event: Value = serde_json::from_str(&packet[start..]).expect("JSON");
             // Strip the offset that recoverable clients get after the arguments.
             let len = expected.as_array().map_or(0, Vec::len);
-            event.as_array_mut().expect("a list").truncate(len);
+            event.as_array_mut().expect("JSON array").truncate(len);
             assert_eq!(event, expected, "{file}");
         }
         let dropped: Vec<_> = printed
@@ -94,7 +94,7 @@ async fn forked_processes_deliver_all_their_emits() {
     let names = script("emitter/forks.py", &node).run().await;
     let path = "/api/v1/rooms/trades:ann/history?limit=1000";
     let history = node.get(path).await;
-    let events = history["events"].as_array().expect("a list").iter();
+    let events = history["events"].as_array().expect("JSON array").iter();
     let mut arrived: Vec<_> = events.map(|it| it["args"][0]["id"].clone()).collect();
     let trades = |name| (0..10).map(move |n| Value::from(format!("{name} {n}")));
     let mut sent: Vec<_> = names.lines().flat_map(trades).collect();
@@ -170,9 +170,12 @@ async fn trading_routes_can_be_batched_and_are_idempotent() {
         {"path": "/api/v1/nowhere"},
     ]);
     let response = node.post("emit/batch", batch).await;
-    let results = response["results"].as_array().expect("a list");
+    let results = response["results"].as_array().expect("JSON array");
     assert_eq!(results[0]["id"], "one");
-    assert_eq!(results[0], results[2], "the repeat gets the first answer");
+    assert_eq!(
+        results[0], results[2],
+        "a duplicate must get the original result"
+    );
     assert_eq!(results[3]["error"]["code"], "invalid_params");
     assert_eq!(results[4]["error"]["code"], "not_found");
 

@@ -64,7 +64,7 @@ mod handshake {
         );
         assert_eq!(response.header("cache-control"), Some("no-store"));
         let (_, handshake) = EnginePolling::open(server.address(), PATH).await;
-        let keys: Vec<_> = handshake.as_object().expect("an object").keys().collect();
+        let keys: Vec<_> = handshake.as_object().expect("JSON object").keys().collect();
         assert_eq!(
             keys,
             [
@@ -102,7 +102,10 @@ mod handshake {
             );
             let url_safe = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
             assert!(polling.sid().chars().all(url_safe), "{}", polling.sid());
-            assert!(seen.insert(polling.sid().to_owned()), "an id came twice");
+            assert!(
+                seen.insert(polling.sid().to_owned()),
+                "duplicate session id"
+            );
         }
     }
 
@@ -259,7 +262,7 @@ mod messages {
             let limit = if is_reference() { 40 } else { 16 };
             assert!(
                 packets.len() <= limit,
-                "{} packets in one answer",
+                "{} packets in one response",
                 packets.len()
             );
             got.extend(packets.into_iter().filter(|packet| packet != "2"));
@@ -517,7 +520,7 @@ mod close {
             handshake["sid"].as_str().expect("a sid")
         );
         ws.drop_connection();
-        eventually("the session is forgotten", async || {
+        eventually("the session is removed", async || {
             RawHttp::get(server.address(), &target)
                 .await
                 .text()
@@ -552,7 +555,7 @@ mod payload {
         ws.send(text.as_str()).await;
         assert!(
             ws.text_skipping_pings().await == text,
-            "the message came back changed"
+            "the echoed message differs"
         );
     }
 

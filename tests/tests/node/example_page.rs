@@ -21,12 +21,12 @@ async fn example_page_logs_in_and_recovers_after_crash() {
     let add = ["user", "add", "alice", "--password-stdin"];
     node.run_ok(&add, "alice's password");
 
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let page = block("test", "page").text;
     let page = page.replace("http://127.0.0.1:8080", &node.public_url());
-    fs::write(dir.path().join("index.html"), page).expect("the test's folder can be written");
+    fs::write(dir.path().join("index.html"), page).expect("write to temp dir");
     let packages = root().join("tests/node_modules");
-    symlink(packages, dir.path().join("node_modules")).expect("the folder is new");
+    symlink(packages, dir.path().join("node_modules")).expect("create symlink");
     let mut command = Command::new("python3");
     command
         .args(["-m", "http.server", &port.to_string()])

@@ -29,7 +29,7 @@ fn number(value: &Value) -> f64 {
 
 /// Sums the field `name` over all trades.
 fn sum(statement: &Value, name: &str) -> f64 {
-    let trades = statement["trades"].as_array().expect("a list");
+    let trades = statement["trades"].as_array().expect("JSON array");
     trades.iter().map(|trade| number(&trade[name])).sum()
 }
 
@@ -51,7 +51,7 @@ async fn assert_per_trade_fees(broker: &str, (min_fee, max_fee): (f64, f64)) {
             &statement["netProfit"]
         ),
         (&Value::Null, &Value::Null, &Value::Null),
-        "nobody knows it yet: {statement}"
+        "fees should still be unknown: {statement}"
     );
     // Wait until the trader has polled for fees once without a result.
     tokio::time::sleep(Duration::from_secs(6)).await;
@@ -110,12 +110,12 @@ async fn alpaca_daily_fees_get_separate_rows() {
     })
     .await;
     let statement = trades(&trader).await;
-    let charges = statement["charges"].as_array().expect("a list");
+    let charges = statement["charges"].as_array().expect("JSON array");
     let mut kinds: Vec<(&str, f64)> = charges
         .iter()
         .map(|charge| {
             (
-                charge["kind"].as_str().expect("a text"),
+                charge["kind"].as_str().expect("string value"),
                 number(&charge["fee"]),
             )
         })

@@ -8,7 +8,7 @@ use crate::trader_orders::{expect_fills, expect_trade_event, setup_with_cash};
 
 async fn trades(trader: &Trader) -> Vec<Value> {
     let statement = trader.get("accounts/ann/trades").await;
-    statement["trades"].as_array().expect("a list").clone()
+    statement["trades"].as_array().expect("JSON array").clone()
 }
 
 /// The orders are too old for the broker's recent-orders list, and their fills span two pages.
@@ -85,5 +85,5 @@ async fn profit_is_unknown_after_split_or_transfer() {
     let table = trader.run_ok("trades --account ann --csv");
     assert!(table.ends_with("(a split or a transfer)\"\r\n"), "{table}");
     let output = trader.run_ok("trades --account ann");
-    assert!(output.contains("profit is not known"), "{output}");
+    assert!(output.contains("unknown profit"), "{output}");
 }

@@ -22,10 +22,10 @@ async fn open() -> (RunningNode, TcpStream) {
 }
 
 async fn connect(node: &RunningNode) -> TcpStream {
-    let stream = TcpStream::connect(node.public()).await.expect("it listens");
-    stream
-        .set_nodelay(true)
-        .expect("a socket takes its options");
+    let stream = TcpStream::connect(node.public())
+        .await
+        .expect("TCP connect");
+    stream.set_nodelay(true).expect("set TCP_NODELAY");
     stream
 }
 
@@ -45,9 +45,12 @@ async fn expect_in_order(stream: &mut TcpStream, parts: &[&str]) -> String {
     while !has_all_parts(&text) {
         let mut chunk = [0; 4096];
         let read = timeout(DEFAULT_TIMEOUT, stream.read(&mut chunk)).await;
-        let count = read.unwrap_or_else(|_| panic!("{parts:?} were due, came {text:?}"));
+        let count = read.unwrap_or_else(|_| panic!("expected {parts:?}, got {text:?}"));
         let count = count.unwrap_or_default();
-        assert!(count > 0, "{parts:?} were due, it ended with {text:?}");
+        assert!(
+            count > 0,
+            "expected {parts:?}, but the stream ended after {text:?}"
+        );
         text.push_str(&String::from_utf8_lossy(&chunk[..count]));
     }
     text
@@ -69,11 +72,17 @@ async fn request_may_arrive_in_chunks() {
         &UPGRADE_REQUEST[70..],
         "\r\n",
     ] {
-        stream.write_all(chunk.as_bytes()).await.expect("it reads");
+        stream
+            .write_all(chunk.as_bytes())
+            .await
+            .expect("write to socket");
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
     expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
-    stream.write_all(&frame("40")).await.expect("it reads");
+    stream
+        .write_all(&frame("40"))
+        .await
+        .expect("write to socket");
     expect_in_order(&mut stream, &["40{\"sid\":"]).await;
 }
 
@@ -85,9 +94,15 @@ async fn frames_may_be_pipelined_after_request() {
     bytes.extend(frame("40"));
     // Split the last frame, sending its first part with the request.
     let split = bytes.len() - 3;
-    stream.write_all(&bytes[..split]).await.expect("it reads");
+    stream
+        .write_all(&bytes[..split])
+        .await
+        .expect("write to socket");
     tokio::time::sleep(Duration::from_millis(30)).await;
-    stream.write_all(&bytes[split..]).await.expect("it reads");
+    stream
+        .write_all(&bytes[split..])
+        .await
+        .expect("write to socket");
     let expected = ["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":", "40{\"sid\":"];
     expect_in_order(&mut stream, &expected).await;
 }
@@ -99,7 +114,7 @@ async fn other_requests_fall_back_to_http_server() {
     stream
         .write_all(cross_origin.as_bytes())
         .await
-        .expect("it reads");
+        .expect("write to socket");
     let response = expect_in_order(&mut stream, &["HTTP/1.1 403 ", "\r\n\r\n"]).await;
     assert!(
         response.to_lowercase().contains("content-length:"),
@@ -111,13 +126,13 @@ async fn other_requests_fall_back_to_http_server() {
     stream
         .write_all(format!("{health_request}\r\n").as_bytes())
         .await
-        .expect("it reads");
+        .expect("write to socket");
     expect_in_order(&mut stream, &["HTTP/1.1 200 ", "\r\n\r\n", "}"]).await;
     // The connection can still be upgraded afterwards, through hyper.
     stream
         .write_all(format!("{UPGRADE_REQUEST}\r\n").as_bytes())
         .await
-        .expect("it reads");
+        .expect("write to socket");
     expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "0{\"sid\":"]).await;
     drop(node);
 }
@@ -133,7 +148,11 @@ async fn upgrade_reaches_session_on_another_shard() {
     let (first, mut one) = upgraded_session(&node).await;
     let (second, mut other) = upgraded_session(&node).await;
     // A session id starts with its node and shard.
-    assert_ne!(first.sid()[..8], second.sid()[..8], "both ways were tried");
+    assert_ne!(
+        first.sid()[..8],
+        second.sid()[..8],
+        "sessions must be on different shards"
+    );
     node.emit(json!({"broadcast": true, "event": "e"})).await;
     for stream in [&mut one, &mut other] {
         expect_in_order(stream, &["42[\"e\""]).await;
@@ -148,11 +167,15 @@ async fn upgraded_session(node: &RunningNode) -> (EnginePolling, TcpStream) {
     let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
     let mut bytes = format!("{request}\r\n").into_bytes();
     bytes.extend(frame("2probe"));
-    stream.write_all(&bytes).await.expect("it reads");
+    stream.write_all(&bytes).await.expect("write to socket");
     expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
-    assert_eq!(session.poll().await, ["6"], "the client can let polling go");
+    assert_eq!(
+        session.poll().await,
+        ["6"],
+        "expected a noop that ends polling"
+    );
     let packets = [frame("5"), frame("40")].concat();
-    stream.write_all(&packets).await.expect("it reads");
+    stream.write_all(&packets).await.expect("write to socket");
     expect_in_order(&mut stream, &["40{\"sid\":"]).await;
     (session, stream)
 }
@@ -165,8 +188,11 @@ async fn no_ack_is_sent_after_close_frame() {
     stream
         .write_all(format!("{UPGRADE_REQUEST}\r\n").as_bytes())
         .await
-        .expect("it reads");
-    stream.write_all(&frame("40")).await.expect("it reads");
+        .expect("write to socket");
+    stream
+        .write_all(&frame("40"))
+        .await
+        .expect("write to socket");
     expect_in_order(&mut stream, &["40{\"sid\":"]).await;
     let event = frame("421[\"subscribe:none\",{}]");
     assert_clean_close(&mut stream, event).await;
@@ -183,7 +209,7 @@ async fn close_during_upgrade_is_clean() {
     let request = UPGRADE_REQUEST.replace("transport=websocket", &query);
     let mut bytes = format!("{request}\r\n").into_bytes();
     bytes.extend(frame("2probe"));
-    stream.write_all(&bytes).await.expect("it reads");
+    stream.write_all(&bytes).await.expect("write to socket");
     expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n", "3probe"]).await;
     node.emit(json!({"broadcast": true, "event": "e"})).await;
     assert_clean_close(&mut stream, frame("5")).await;
@@ -200,7 +226,7 @@ async fn close_during_probe_is_clean() {
     stream
         .write_all(request.as_bytes())
         .await
-        .expect("it reads");
+        .expect("write to socket");
     expect_in_order(&mut stream, &["HTTP/1.1 101 ", "\r\n\r\n"]).await;
     assert_clean_close(&mut stream, frame("2probe")).await;
 }
@@ -210,14 +236,14 @@ async fn close_during_probe_is_clean() {
 async fn assert_clean_close(stream: &mut TcpStream, mut packets: Vec<u8>) {
     // A close frame with no reason and an all-zero mask.
     packets.extend([0x88, 0x80, 0, 0, 0, 0]);
-    stream.write_all(&packets).await.expect("it reads");
+    stream.write_all(&packets).await.expect("write to socket");
     let mut rest = Vec::new();
     let read = timeout(DEFAULT_TIMEOUT, stream.read_to_end(&mut rest)).await;
-    read.expect("the stream ends").expect("it can be read");
+    read.expect("the stream ends").expect("read succeeds");
     let close = rest.iter().position(|byte| *byte == 0x88);
     let close = close.unwrap_or_else(|| panic!("no close frame in {rest:?}"));
     let after = &rest[close + 2 + usize::from(rest[close + 1])..];
-    assert!(after.is_empty(), "after the close came {after:?}");
+    assert!(after.is_empty(), "data after the close frame: {after:?}");
 }
 
 /// Simple clients send CONNECT and their first event together. Without recovery, the CONNECT is
@@ -229,6 +255,6 @@ async fn event_may_be_pipelined_after_connect() {
     let mut bytes = format!("{simple}\r\n").into_bytes();
     bytes.extend(frame("40"));
     bytes.extend(frame("421[\"subscribe:none\",{}]"));
-    stream.write_all(&bytes).await.expect("it reads");
+    stream.write_all(&bytes).await.expect("write to socket");
     expect_in_order(&mut stream, &["40{\"sid\":", "431["]).await;
 }

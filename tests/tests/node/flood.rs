@@ -70,7 +70,7 @@ async fn flood_is_delivered_once_and_in_order() {
     assert_eq!(
         numbers(&mut both, FLOOD_EVENTS).await,
         all,
-        "across rooms, too"
+        "order must hold across rooms"
     );
 }
 
@@ -87,7 +87,7 @@ async fn trailing_string_is_padded_for_recoverable_clients() {
     assert!(with.pid().is_some());
     let session = node.session("without").await;
     let connector = node.client().auth(session.auth()).query("recovery=0");
-    let mut without = connector.connect().await.expect("it is let in");
+    let mut without = connector.connect().await.expect("connect");
     without.subscribe("news", json!({})).await;
     let lines = (0..1000).map(|n| match n % 2 {
         0 => emit("news", json!([n, "text"])),

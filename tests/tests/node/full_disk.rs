@@ -59,7 +59,7 @@ impl FullDiskFixture {
             recoverable,
         };
         fixture.fill_disk();
-        eventually("the disk is seen to be full", async || {
+        eventually("health reports a full disk", async || {
             let health = fixture.node.health().await;
             health["storage"].to_string().contains("full")
         })
@@ -70,17 +70,17 @@ impl FullDiskFixture {
     /// Returns the path of the filler file as seen from outside the node's mount namespace.
     fn filler_path(&self) -> PathBuf {
         let store = self.node.data_dir().join("store/filler");
-        let store = store.strip_prefix("/").expect("it is absolute");
+        let store = store.strip_prefix("/").expect("absolute path");
         PathBuf::from(format!("/proc/{}/root", self.node.id())).join(store)
     }
 
     fn fill_disk(&self) {
         let bytes = vec![0; (DISK_RESERVE_BYTES - (8 << 20)) as usize];
-        fs::write(self.filler_path(), bytes).expect("there is as much room");
+        fs::write(self.filler_path(), bytes).expect("write filler file");
     }
 
     fn free_disk(&self) {
-        fs::remove_file(self.filler_path()).expect("it was written");
+        fs::remove_file(self.filler_path()).expect("remove filler file");
     }
 
     /// Asserts that each subscriber receives `event` exactly once.
@@ -123,7 +123,7 @@ async fn retried_http_emit_is_delivered_once() {
         assert_eq!(response["results"][0]["error"]["code"], "unavailable");
     }
     fixture.free_disk();
-    eventually("it is kept", async || {
+    eventually("the emit is persisted", async || {
         let (status, _) = fixture
             .node
             .api("POST", "/api/v1/emit", emit_to_all_rooms("e"))
@@ -164,12 +164,18 @@ async fn redis_emit_after_late_auth_gets_reply() {
         event.len()
     );
     let commands = [head.as_bytes(), event, b"\r\nQUIT\r\n"].concat();
-    stream.write_all(&commands).await.expect("it is read");
+    stream.write_all(&commands).await.expect("write to socket");
     let mut replies = String::new();
     let read = timeout(DEFAULT_TIMEOUT, stream.read_to_string(&mut replies)).await;
-    read.expect("it ends").expect("it can be read");
+    read.expect("connection closes before timeout")
+        .expect("connection closes before timeout");
     assert_eq!(replies, "+OK\r\n:0\r\n+OK\r\n");
-    assert!(fixture.node.log().contains("could not be kept in time"));
+    assert!(
+        fixture
+            .node
+            .log()
+            .contains("timed out committing the event")
+    );
     fixture.free_disk();
 }
 

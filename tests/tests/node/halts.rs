@@ -8,7 +8,7 @@ use crate::trader_orders::{setup_with_cash, wait_for_state};
 
 async fn states(trader: &Trader) -> Vec<Value> {
     let accounts = trader.get("accounts").await;
-    let accounts = accounts.as_array().expect("a list").iter();
+    let accounts = accounts.as_array().expect("JSON array").iter();
     accounts.map(|account| account["state"].clone()).collect()
 }
 
@@ -82,7 +82,7 @@ async fn unrecognized_input_is_rejected_without_effect() {
         let response = trader
             .request(method, path, &body)
             .await
-            .expect("it responds");
+            .expect("receive response");
         assert_eq!(response.0, status, "{path} {body}: {}", response.1);
     }
     let account = &trader.get("accounts").await[0];

@@ -41,7 +41,7 @@ struct ScriptedHandler {
 
 impl ScriptedHandler {
     fn connect_payloads(&self) -> Vec<String> {
-        let connect_payloads = self.connect_payloads.lock().expect("nobody panics with it");
+        let connect_payloads = self.connect_payloads.lock().expect("mutex not poisoned");
         connect_payloads.clone()
     }
 }
@@ -60,7 +60,7 @@ impl Handler for ScriptedHandler {
 
     fn connect(&self, request: ConnectRequest) -> BoxFuture<Result<Admission, ConnectError>> {
         let auth = request.auth.map(|auth| auth.get().to_owned());
-        let mut connect_payloads = self.connect_payloads.lock().expect("nobody panics with it");
+        let mut connect_payloads = self.connect_payloads.lock().expect("mutex not poisoned");
         connect_payloads.push(auth.unwrap_or_default());
         let delay = self.admission_delay;
         Box::pin(async move {
@@ -70,7 +70,7 @@ impl Handler for ScriptedHandler {
     }
 
     fn event(&self, context: &mut SocketContext<'_>, event: ClientEvent<'_>) {
-        assert_ne!(event.event.name, "panic", "as it was told to");
+        assert_ne!(event.event.name, "panic", "panic requested by test");
         let args = event
             .event
             .args
@@ -91,7 +91,7 @@ impl Handler for ScriptedHandler {
                 let _ = gate.wait_for(|is_open| *is_open).await;
                 vec![ack]
             }),
-            "settled panic" => Box::pin(async { panic!("as it was told to") }),
+            "settled panic" => Box::pin(async { panic!("panic requested by test") }),
             _ => return context.push_effect(ack),
         };
         if event.event.name == "later" {
@@ -128,7 +128,7 @@ struct EmbeddedNode {
 
 impl EmbeddedNode {
     async fn new(handler: ScriptedHandler, configure: impl FnOnce(&mut Config)) -> EmbeddedNode {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("create temp dir");
         let mut config = Config::default();
         config.node.data_dir = dir.path().to_owned();
         config.node.shards = 1;
@@ -144,13 +144,13 @@ impl EmbeddedNode {
             })
         };
         let gateway = gateway::build(&config, TestOptions::default(), application).await;
-        let gateway = gateway.expect("a node can be built in an empty folder");
+        let gateway = gateway.expect("build gateway");
         let listener = gateway::bind("test", "127.0.0.1:0".parse().expect("an address")).await;
-        let listener = listener.expect("the system has a port");
+        let listener = listener.expect("bind listener");
         let address = listener
             .local_addr()
             .expect("a bound listener has an address");
-        gateway.accept(listener).expect("a thread can be started");
+        gateway.accept(listener).expect("start acceptor thread");
         gateway.mark_ready();
         EmbeddedNode {
             handler,
@@ -162,7 +162,7 @@ impl EmbeddedNode {
 
     async fn connect(&self) -> SioClient {
         let connected = Connector::to(&self.address).connect().await;
-        connected.unwrap_or_else(|failure| panic!("it connects: {failure:?}"))
+        connected.unwrap_or_else(|failure| panic!("connect failed: {failure:?}"))
     }
 
     /// Opens a connection. Also returns the prefix of its id, which encodes node and shard.
@@ -202,7 +202,7 @@ async fn expect_acks(client: &mut EngineWs, ids: Range<usize>) {
     let mut pending: std::collections::HashSet<_> = ids.map(|id| format!("43{id}[]")).collect();
     while !pending.is_empty() {
         let ack = client.text_skipping_pings().await;
-        assert!(pending.remove(&ack), "nobody waits for {ack}");
+        assert!(pending.remove(&ack), "unexpected ack: {ack}");
     }
 }
 
@@ -246,7 +246,7 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
         EmbeddedNode::new(ScriptedHandler::default(), |config| config.node.shards = 2).await;
     let (mut flooding, one) = embedded.connect_as("flooding").await;
     let (mut waiting, other) = embedded.connect_as("waiting").await;
-    assert_ne!(one, other, "they are on two shards");
+    assert_ne!(one, other, "clients must be on different shards");
     let mut total_delay = Duration::ZERO;
     for _ in 0..5 {
         embedded.set_gate(false);
@@ -261,7 +261,7 @@ async fn deferred_work_runs_promptly_after_queue_drains() {
     // The once-a-second housekeeping would also retry, so require a much shorter delay.
     assert!(
         total_delay < Duration::from_millis(500),
-        "{total_delay:?} behind all others"
+        "deferred work was delayed by {total_delay:?}"
     );
     embedded.shut_down().await;
 }
@@ -275,7 +275,7 @@ async fn handler_is_not_called_for_disconnected_client() {
     gone.send("40{\"name\":\"gone\"}").await;
     gone.ping().await;
     gone.drop_connection();
-    eventually("it has gone", async || {
+    eventually("the connection is closed", async || {
         embedded.gateway.node().connections() == 1
     })
     .await;
@@ -321,7 +321,7 @@ async fn room_emits_are_buffered_until_deferred_work_completes() {
             local: false,
         };
         let emitted = node.hub().emit(node, request).await;
-        emitted.expect("the node takes emits");
+        emitted.expect("emit");
     }
     assert_eq!(client.text_skipping_pings().await, "42[\"all\"]");
     embedded.set_gate(true);

@@ -103,10 +103,14 @@ async fn events_are_sequential_per_client_and_batched_across_clients() {
     }
     let took = start.elapsed();
     let requests = server.requests();
-    assert!(requests.len() < 100, "they are joined: {}", requests.len());
+    assert!(
+        requests.len() < 100,
+        "events were not batched: {} requests",
+        requests.len()
+    );
     assert!(
         took < Duration::from_secs(5),
-        "clients do not wait for one another: {took:?}"
+        "clients waited for one another: {took:?}"
     );
     for client in &clients {
         let events = server.events();
@@ -157,7 +161,11 @@ async fn hook_authorizes_subscriptions_and_supplies_snapshots() {
     assert_eq!(ack["snapshot"], Value::Null);
     server.fail_next(500, 1);
     let ack = eve.call("subscribe:orders", json!({})).await;
-    assert_eq!(error_code(&ack), "unavailable", "nobody is let in unasked");
+    assert_eq!(
+        error_code(&ack),
+        "unavailable",
+        "a failed hook must not authorize a subscription"
+    );
 }
 
 #[tokio::test]
@@ -196,11 +204,14 @@ async fn only_transient_failures_are_retried_with_same_id() {
         error_code(&ann.call("e", json!("for long")).await),
         "unavailable"
     );
-    assert!(start.elapsed() >= Duration::from_secs(2), "it was tried");
+    assert!(
+        start.elapsed() >= Duration::from_secs(2),
+        "gave up without retrying"
+    );
     let health = node.health().await;
     let last_error = health["hooks"][0]["trouble"]
         .as_str()
-        .expect("there is trouble");
+        .expect("hook reports an error");
     assert!(last_error.contains("refused"), "{last_error}");
 }
 
@@ -226,7 +237,7 @@ async fn slow_hook_has_bounded_queue_and_blocks_nothing_else() {
     let took = start.elapsed();
     assert!(
         took < Duration::from_secs(2),
-        "others do not wait: {took:?}"
+        "other clients were blocked for {took:?}"
     );
     let error_event = first.expect("error").await;
     assert_eq!(error_event.args[0]["code"], "unavailable");
@@ -259,10 +270,13 @@ async fn connect_hook_accepts_or_rejects_client() {
 
     server.fail_next(500, 1);
     let ann = node.client().auth(node.session("ann").await.auth());
-    assert!(ann.connect().await.is_err(), "she is to try again");
+    assert!(
+        ann.connect().await.is_err(),
+        "connect must fail while the hook fails"
+    );
     ann.connect()
         .await
-        .expect("it answers")
+        .expect("receive response")
         .expect("welcome")
         .await;
 }
@@ -397,11 +411,14 @@ async fn disconnect_is_reported_after_crash_unless_client_recovers() {
     let start = Instant::now();
     bob.disconnect().await;
     let event = server.wait_for_events("disconnect", 1).await.remove(0);
-    assert_eq!(event["socket"], bob_sid, "ann is back");
+    assert_eq!(
+        event["socket"], bob_sid,
+        "ann recovered, so only bob disconnects"
+    );
     assert_eq!(event["args"], json!(["client namespace disconnect"]));
     assert!(
         start.elapsed() >= Duration::from_secs(2),
-        "he could come back"
+        "disconnect was reported before the recovery grace period ended"
     );
 
     // Two clients are connected during the crash, and one of them recovers.
@@ -424,9 +441,9 @@ async fn disconnect_is_reported_after_crash_unless_client_recovers() {
     assert_eq!(sockets, [json!(bob_sid), json!(cleo_sid), json!(cleo_sid)]);
     assert_eq!(
         disconnects[1]["id"], disconnects[2]["id"],
-        "the application can tell"
+        "a retry must reuse the event id"
     );
-    let last = server.requests().pop().expect("there were some");
+    let last = server.requests().pop().expect("at least one hook request");
     assert_eq!(last.path, "/moved");
 }
 
@@ -459,11 +476,7 @@ async fn secret_in_hook_url_is_redacted() {
         assert!(out.contains(&redacted), "{command}: {out}{err}");
         outputs.extend([out, err]);
     }
-    assert!(
-        outputs[2].contains("a hook does not answer"),
-        "{}",
-        outputs[2]
-    );
+    assert!(outputs[2].contains("hook request failed"), "{}", outputs[2]);
     for text in outputs {
         assert!(!text.contains(SECRET), "{text}");
     }
@@ -522,7 +535,7 @@ async fn intermittent_failure_is_logged_once() {
     let lines: Vec<_> = log.lines().filter(|it| it.contains("hook")).collect();
     assert_eq!(lines.len(), 2, "{lines:?}");
     assert!(lines[0].contains("`results[0].ack` is a string; it must be a list"));
-    assert!(lines[1].contains("answers again"));
+    assert!(lines[1].contains("hook has recovered"));
 }
 
 #[tokio::test]

@@ -26,7 +26,7 @@ mod events {
         assert_eq!(response["error"]["code"], "rate_limited", "{response}");
         let retry = response["error"]["retryAfter"]
             .as_u64()
-            .expect("when to retry");
+            .expect("retryAfter");
         assert!((1..=60).contains(&retry), "{response}");
         one.emit("subscribe:portfolio", json!([])).await;
         assert_eq!(one.expect("error").await.args[0]["code"], "rate_limited");
@@ -196,7 +196,10 @@ mod connections {
         wait_for_disconnect(&node).await;
         // The allowance admits the handshake, but a CONNECT that does not recover is closed.
         let page = node.client().header("Origin", &node.public_url());
-        let mut engine = page.open_engine().await.expect("it is let in to recover");
+        let mut engine = page
+            .open_engine()
+            .await
+            .expect("handshake within reconnect allowance");
         engine.send(format!("40{}", session.auth())).await;
         assert_eq!(
             engine.wait_for_close().await,
@@ -220,7 +223,7 @@ mod connections {
         let opened: Value = serde_json::from_str(&body[1..]).expect("an open packet");
         let target = format!(
             "{POLLING_PATH}&sid={}",
-            opened["sid"].as_str().expect("its id")
+            opened["sid"].as_str().expect("sid")
         );
         let connect = format!("40{}", session.auth());
         let posted = RawHttp::once(node.public(), "POST", &target, &[], connect.as_bytes()).await;
@@ -259,7 +262,11 @@ mod connections {
                 assert!(client.recovered());
             }
             // A new client completes the handshake, but is closed at CONNECT.
-            let mut stranger = node.client().open_engine().await.expect("it opens");
+            let mut stranger = node
+                .client()
+                .open_engine()
+                .await
+                .expect("Engine.IO handshake");
             stranger
                 .send(format!("40{}", node.session("new").await.auth()))
                 .await;
@@ -268,7 +275,7 @@ mod connections {
     }
 
     async fn wait_for_disconnect(node: &RunningNode) {
-        tidings_tests::eventually("the node has noticed", async || {
+        tidings_tests::eventually("alice has no sockets", async || {
             let user = node.get("/api/v1/users/alice").await;
             user["sockets"].as_array().is_some_and(Vec::is_empty)
         })
@@ -285,9 +292,13 @@ mod connections {
         }
         let refused = node.client().auth(alice.auth()).upgrade_error().await;
         assert_eq!(refused.status, 503);
-        clients.pop().expect("there are three").disconnect().await;
+        clients
+            .pop()
+            .expect("at least one client")
+            .disconnect()
+            .await;
         drop(clients.pop());
-        tidings_tests::eventually("there is room again", async || {
+        tidings_tests::eventually("a new client can connect", async || {
             node.client().auth(alice.auth()).connect().await.is_ok()
         })
         .await;
@@ -311,12 +322,12 @@ mod subscriptions {
         assert_eq!(
             again["joined"],
             json!(["A", "B"]),
-            "the same rooms count once: {again}"
+            "the same rooms must count once: {again}"
         );
         let others = json!({"symbols": ["C", "D", "E"]});
         let more = two.subscribe("watchlist", others).await;
         assert_eq!(more["joined"], json!(["C"]));
-        let rejected = more["rejected"].as_array().expect("a list");
+        let rejected = more["rejected"].as_array().expect("JSON array");
         assert_eq!(rejected.len(), 2, "{more}");
         for (one, value) in rejected.iter().zip(["D", "E"]) {
             assert_eq!(one["value"], value, "{more}");

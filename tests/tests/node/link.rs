@@ -63,7 +63,7 @@ async fn open(node: &RunningNode) -> EngineWs {
 /// Returns the next packet, asserting that it begins with `start`.
 async fn expect_packet(client: &mut EngineWs, start: &str) -> String {
     let packet = client.text_skipping_pings().await;
-    assert!(packet.starts_with(start), "{packet} instead of {start}");
+    assert!(packet.starts_with(start), "expected {start}, got {packet}");
     packet
 }
 
@@ -87,7 +87,7 @@ async fn stop_and_get_counts(client: &mut RunningScript) -> (u64, u64, u64) {
     client.send_line("stop").await;
     let line = client.wait_for_line("missing").await;
     let numbers: Vec<u64> = line.split(' ').filter_map(|it| it.parse().ok()).collect();
-    assert_eq!(numbers[3], 1, "the client had one id: {line}");
+    assert_eq!(numbers[3], 1, "the socket id changed: {line}");
     (numbers[0], numbers[1], numbers[2])
 }
 
@@ -274,7 +274,7 @@ async fn configured_namespaces_are_not_taken_over() {
         assert!(reply.contains("Invalid namespace"), "{reply}");
         let log = node.log();
         assert!(
-            log.contains("a backend is linked and gets no clients"),
+            log.contains("a server has linked but will get no clients"),
             "{log}"
         );
         assert!(
@@ -314,14 +314,14 @@ async fn local_key_file_authorizes_only_linking() {
     let response = RawHttp::get(node.private(), "/api/v1/link").await;
     let file = response
         .header("tidings-key-file")
-        .expect("it says where a key is");
-    let file = file.strip_prefix("file://").expect("it is a URL");
+        .expect("key file header");
+    let file = file.strip_prefix("file://").expect("valid URL");
     let mode = std::fs::metadata(file)
-        .expect("it is there")
+        .expect("file exists")
         .permissions()
         .mode();
     assert_eq!((response.status, mode & 0o777), (401, 0o640));
-    let key = std::fs::read_to_string(file).expect("it is text");
+    let key = std::fs::read_to_string(file).expect("read key file");
     let script = Script::node("link/server.mjs").args(["one", &node.private_url()]);
     let mut server = script.env("TIDINGS_API_KEY", &key).start();
     server.wait_for_line("linked").await;
@@ -546,7 +546,7 @@ async fn rate_limit_applies_backpressure() {
     let expected: Vec<_> = (0..60).map(|n| format!("43{n}[{n}]")).collect();
     assert_eq!(acks, expected);
     let min_duration = Duration::from_millis(1500);
-    assert!(took >= min_duration, "it was answered after {took:?}");
+    assert!(took >= min_duration, "POST completed after only {took:?}");
 }
 
 #[tokio::test]
@@ -628,13 +628,15 @@ async fn server_name_cannot_inject_log_lines() {
     for format in ["text", "json"] {
         let node = node().config("log.format", format).start().await;
         let url = format!("ws://{}/api/v1/link", node.private());
-        let mut request = url.into_client_request().expect("it is a URL");
-        let key = format!("Bearer {API_KEY}").parse().expect("it is ASCII");
+        let mut request = url.into_client_request().expect("valid URL");
+        let key = format!("Bearer {API_KEY}")
+            .parse()
+            .expect("valid header value");
         request.headers_mut().insert("authorization", key);
         let stream = TcpStream::connect(node.private()).await;
         let stream = stream.expect("the node listens");
         let linked = tokio_tungstenite::client_async(request, stream).await;
-        let (mut link, _) = linked.expect("the key is good");
+        let (mut link, _) = linked.expect("link handshake");
         // MessagePack for `[{ ready: { protocol: 1, id: "a", name: … } }]`.
         let head = b"\x91\x81\xa5ready\x83\xa8protocol\x01\xa2id\xa1a\xa4name\xd9";
         let ready = [
@@ -643,9 +645,11 @@ async fn server_name_cannot_inject_log_lines() {
             FORGED_NAME.as_bytes(),
         ]
         .concat();
-        link.send(Message::binary(ready)).await.expect("it is read");
+        link.send(Message::binary(ready))
+            .await
+            .expect("write to socket");
         let deadline = Instant::now() + Duration::from_secs(10);
-        while !node.log().contains("a backend is linked") && Instant::now() < deadline {
+        while !node.log().contains("linked server connected") && Instant::now() < deadline {
             sleep(Duration::from_millis(20)).await;
         }
         let log = node.log();

@@ -37,9 +37,9 @@ fn expected_families() -> BTreeSet<String> {
 /// text.
 fn families(text: &str) -> BTreeSet<String> {
     let families = text.split("# HELP ").skip(1).map(|family| {
-        let (help, rest) = family.split_once("\n# TYPE ").expect("it has a kind");
+        let (help, rest) = family.split_once("\n# TYPE ").expect("TYPE line");
         assert!(help.contains(' ') && help.ends_with('.'), "{help}");
-        let (kind, samples) = rest.split_once('\n').expect("its samples follow");
+        let (kind, samples) = rest.split_once('\n').expect("samples after TYPE line");
         let labels = samples
             .split(['{', ','])
             .filter_map(|it| it.split_once("=\""));
@@ -66,7 +66,7 @@ async fn node_with_all_features() -> RunningNode {
         .tables(HOOK_CONFIG)
         .tables("[[namespaces]]\nname = \"/linked\"\nlinked = true\n[[namespaces]]\nname = \"/\"");
     let node = node.start().await;
-    eventually("it knows its peer", async || {
+    eventually("the node has discovered its peer", async || {
         node.metrics().await.contains("{peer=\"b\"}")
     })
     .await;
@@ -94,8 +94,14 @@ fn alerts_and_dashboard_use_only_existing_metrics() {
         .collect();
     let rules = "packaging/prometheus/tidings.rules.yml";
     let dashboard = "packaging/grafana/tidings.json";
-    let parsed: Value = serde_json::from_str(&read(dashboard)).expect("it is JSON");
-    assert!(parsed["panels"].as_array().expect("it has panels").len() > 10);
+    let parsed: Value = serde_json::from_str(&read(dashboard)).expect("valid JSON");
+    assert!(
+        parsed["panels"]
+            .as_array()
+            .expect("dashboard has panels")
+            .len()
+            > 10
+    );
     for file in [rules, dashboard] {
         let text = read(file);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -124,7 +130,10 @@ fn every_alert_rule_passes_its_promtool_test() {
     let texts = texts.filter(|it| it.contains("summary: "));
     let tested: BTreeSet<_> = texts.filter_map(|it| it.lines().next()).collect();
     let untested: Vec<_> = alerts.filter(|it| !tested.contains(it)).collect();
-    assert!(untested.is_empty(), "no case has the text of {untested:?}");
+    assert!(
+        untested.is_empty(),
+        "alerts without a test case: {untested:?}"
+    );
 }
 
 #[track_caller]
@@ -133,7 +142,7 @@ fn promtool(args: [&str; 2], file: &str) {
         .args(args)
         .arg(root().join(file))
         .output()
-        .expect("promtool is there: run `tests/run --setup` first");
+        .expect("failed to run promtool; run `tests/run --setup` first");
     let output =
         String::from_utf8_lossy(&checked.stdout) + String::from_utf8_lossy(&checked.stderr);
     assert!(checked.status.success(), "{output}");
@@ -147,7 +156,7 @@ async fn connects_and_closes_are_counted() {
     let wrong = json!({"sessionID": "nobodys", "userId": "alice"});
     node.client().auth(wrong).connect_error().await;
     drop(client.drop_connection());
-    eventually("all of it is counted", async || {
+    eventually("connects and closes are counted", async || {
         let text = node.metrics().await;
         let has = |line: &str| text.lines().any(|it| it == line);
         has("tidings_connects_total{outcome=\"accepted\"} 1")
@@ -174,7 +183,7 @@ async fn emit_latency_is_recorded() {
     node.post("emit", live).await;
     node.post_trade("alice", json!({"orderId": "o-1"})).await;
     eventually(
-        "both that had a listener are counted, and the one kept",
+        "two delivered emits and one persisted emit are counted",
         async || {
             let text = node.metrics().await;
             let has = |line: &str| text.lines().any(|it| it == line);
@@ -218,9 +227,12 @@ async fn history_usage_nears_limit_before_eviction() {
             before = metric("tidings_recovery_bytes ").await;
         }
     }
-    assert_ne!(first().await, 0, "events go: {before}");
-    assert!(before > LIMIT * 8 / 10, "{before} when the first went");
-    eventually("it stays near the limit", async || {
+    assert_ne!(first().await, 0, "no event was evicted at {before} bytes");
+    assert!(
+        before > LIMIT * 8 / 10,
+        "eviction began at only {before} bytes"
+    );
+    eventually("history size stays near the limit", async || {
         let now = metric("tidings_recovery_bytes ").await;
         (LIMIT * 9 / 10..=LIMIT).contains(&now)
     })
@@ -244,7 +256,7 @@ async fn trace_log_contains_no_secrets() {
     let input = format!("{PASSWORD}\n");
     node.run_ok(&["user", "add", "bob", "--password-stdin"], &input);
     let key = node.run_ok(&["key", "create", "shop", "--scope", "emit", "--json"], "");
-    let key: Value = serde_json::from_str(&key).expect("it is JSON");
+    let key: Value = serde_json::from_str(&key).expect("valid JSON");
     let key = key["key"].as_str().expect("a key").to_owned();
     let response = node.log_in("bob", PASSWORD).await;
     let cookie = response.cookie();
@@ -259,7 +271,7 @@ async fn trace_log_contains_no_secrets() {
     client.call("subscribe:trades", Value::Null).await;
     client.call("nobody:knows", json!(PAYLOAD)).await;
     let by_cookie = node.client().header("Cookie", &cookie);
-    let by_cookie = by_cookie.connect().await.expect("the cookie is good");
+    let by_cookie = by_cookie.connect().await.expect("connect with cookie");
     let emit = json!({"room": "trades:alice", "event": "trade:executed", "data": PAYLOAD});
     let emit = emit.to_string();
     let response = node
@@ -267,14 +279,14 @@ async fn trace_log_contains_no_secrets() {
         .await;
     assert_eq!(response.status, 202);
     client.expect("trade:executed").await;
-    let pid = client.pid().expect("it may come back").to_owned();
+    let pid = client.pid().expect("client has a pid").to_owned();
     let recovery = client.drop_connection();
     drop(node.reconnect(&alice, &recovery).await);
     by_cookie.disconnect().await;
     node.end_session(&alice).await;
 
     let log = node.log();
-    assert!(log.contains(" ready "), "it says nothing: {log}");
+    assert!(log.contains(" ready "), "the log has no ready line: {log}");
     let signed = cookie.split_once('=').expect("name and value").1;
     for (label, secret) in [
         ("a password", PASSWORD),

@@ -21,25 +21,25 @@ pub(super) const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 /// directories.
 fn home() -> TempDir {
     let dir = tempfile::Builder::new().prefix("chat").tempdir();
-    dir.expect("a temporary folder can be made")
+    dir.expect("create temp dir")
 }
 
 /// Starts the chat server. Returns its process and port.
 async fn application(home: &TempDir, node: &RunningNode) -> (Process, u16) {
     let port = port::free();
     let write = |file: &str, text: &str| {
-        fs::write(home.path().join(file), text).expect("the test's folder can be written");
+        fs::write(home.path().join(file), text).expect("write to temp dir");
     };
     let server = block("test", "chat-server").text;
     write("index.js", &server.replace("3000", &port.to_string()));
     write("index.html", &block("test", "chat-page").text);
     let modules = home.path().join("node_modules");
-    fs::create_dir(&modules).expect("the test's folder can be written");
+    fs::create_dir(&modules).expect("write to temp dir");
     for (name, from) in [
         ("@tidings", "target/npm/node_modules"),
         ("express", "tests/node_modules"),
     ] {
-        symlink(root().join(from).join(name), modules.join(name)).expect("the folder is new");
+        symlink(root().join(from).join(name), modules.join(name)).expect("create symlink");
     }
     let mut command = Command::new("node");
     command
@@ -53,7 +53,7 @@ async fn application(home: &TempDir, node: &RunningNode) -> (Process, u16) {
 }
 
 pub(super) async fn wait_for_port(port: u16) {
-    eventually("a server takes connections", async || {
+    eventually("the server accepts connections", async || {
         TcpStream::connect(("127.0.0.1", port)).await.is_ok()
     })
     .await;
@@ -100,13 +100,13 @@ async fn documented_nginx_config_routes_clients_to_node() {
          log_format way '$uri $upstream_addr';\naccess_log {path}/access way;\n{temporary}\n{server}}}\n"
     );
     let file = home.path().join("nginx.conf");
-    fs::write(&file, settings).expect("the test's folder can be written");
+    fs::write(&file, settings).expect("write to temp dir");
     let mut command = Command::new(tool_path("nginx"));
     command.arg("-c").arg(&file);
     let _nginx = Process::spawn("nginx", command, &home.path().join("nginx.log"));
     wait_for_port(public).await;
     run_browser_chat(public).await;
-    let access_log = fs::read_to_string(home.path().join("access")).expect("nginx writes it");
+    let access_log = fs::read_to_string(home.path().join("access")).expect("read nginx access log");
     let was_proxied = |path: &str, to: &str| {
         access_log
             .lines()

@@ -16,7 +16,7 @@ async fn node(server: &HookServer) -> RunningNode {
 fn online(server: &HookServer, uses_others_field: bool) -> BTreeSet<String> {
     let mut online = BTreeSet::new();
     for event in server.events() {
-        let user = event["user"].as_str().expect("it has a user").to_owned();
+        let user = event["user"].as_str().expect("event has a user").to_owned();
         if event["event"] == "connect" || uses_others_field && event["others"] == true {
             online.insert(user);
         } else {

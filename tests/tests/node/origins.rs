@@ -58,7 +58,7 @@ async fn same_origin_is_accepted() {
         .header("Origin", &node.public_url())
         .open_engine()
         .await
-        .expect("the same host");
+        .expect("same-origin handshake");
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ fn every_command_is_run() {
         let run = has_script && info.contains(" run=");
         assert!(
             run || info.contains(" needs="),
-            "{page}: nobody runs\n{text}"
+            "{page}: no test runs this block:\n{text}"
         );
     }
 }
@@ -227,7 +227,7 @@ fn run_page_script(page: &str, script: &str) {
             continue;
         };
         let Some((before, after)) = remaining.split_once(&format!("@{name}\n")) else {
-            panic!("{page}: {name} is not run where the page has it");
+            panic!("{page}: block {name} is missing from the script or out of order");
         };
         expanded += before;
         expanded += &substitute_placeholders(&block.text);

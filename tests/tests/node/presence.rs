@@ -42,7 +42,7 @@ async fn presence_reports_each_user_once_across_connections() {
     let path = "/api/v1/rooms/chat:tea/presence";
     let (status, response) = node.api("GET", path, Value::Null).await;
     assert_eq!((status, &response["count"]), (200, &json!(2)));
-    let users = response["users"].as_array().expect("a list");
+    let users = response["users"].as_array().expect("JSON array");
     assert_eq!(users[1]["userId"], "bob");
     assert_eq!(users[1]["connections"][0]["id"], third.sid());
     assert_eq!(users[1]["connections"].as_array().map(Vec::len), Some(1));

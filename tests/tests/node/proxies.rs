@@ -80,7 +80,7 @@ async fn request_after_proxy_header(
 ) -> Response {
     let mut http = RawHttp::connect(node.public()).await;
     for chunk in header.chunks(1 + header.len() / 3) {
-        http.send_bytes(chunk).await.expect("it is read");
+        http.send_bytes(chunk).await.expect("write to socket");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     http.request("GET", POLLING_PATH, headers, b"").await
@@ -116,14 +116,14 @@ async fn proxy_protocol_header_is_consumed_exactly() {
     drop(RawHttp::connect(node.public()).await);
     let mut unnamed = RawHttp::connect(node.public()).await;
     let request = b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n";
-    unnamed.send_bytes(request).await.expect("it is read");
+    unnamed.send_bytes(request).await.expect("write to socket");
     assert!(unnamed.wait_for_close().await);
     let log = node.log();
     let line = log
         .lines()
         .find(|line| line.contains("http.proxy_protocol"));
-    let line = line.unwrap_or_else(|| panic!("nothing is said in {log}"));
-    assert!(line.contains("127.0.0.1: it sent no such header"), "{line}");
+    let line = line.unwrap_or_else(|| panic!("missing PROXY header was not logged: {log}"));
+    assert!(line.contains("127.0.0.1: the header is missing"), "{line}");
 }
 
 /// Imitates HAProxy's `send-proxy-v2-ssl` for a page served over HTTPS.
@@ -159,16 +159,13 @@ async fn unexpected_proxy_protocol_header_is_logged() {
     ]
     .concat();
     let mut http = RawHttp::connect(node.public()).await;
-    http.send_bytes(&bytes).await.expect("it is read");
+    http.send_bytes(&bytes).await.expect("write to socket");
     // The response may be lost, since the connection is closed with unread bytes.
     if let Ok(response) = http.response().await {
         assert_eq!(response.status, 400);
     }
     let log = node.log();
-    assert!(
-        log.contains("begins with a header of the PROXY protocol"),
-        "{log}"
-    );
+    assert!(log.contains("starts with a PROXY protocol header"), "{log}");
     // Other clients are unaffected.
     EngineWs::open(node.public(), "/socket.io/").await;
 }

@@ -46,7 +46,11 @@ async fn history(node: &RunningNode, query: &str) -> String {
 
 /// Opens a WebSocket, sends the CONNECT packet `connect` and waits for it to be accepted.
 async fn client(node: &RunningNode, connect: &str) -> EngineWs {
-    let mut ws = node.client().open_engine().await.expect("it opens");
+    let mut ws = node
+        .client()
+        .open_engine()
+        .await
+        .expect("Engine.IO handshake");
     ws.send(connect).await;
     let response = ws.text_skipping_pings().await;
     assert!(response.starts_with("40"), "{response}");
@@ -57,7 +61,7 @@ async fn client(node: &RunningNode, connect: &str) -> EngineWs {
 async fn await_packet(client: &mut EngineWs, part: &str) {
     let receive = async { while !client.text_skipping_pings().await.contains(part) {} };
     let result = timeout(DEFAULT_TIMEOUT, receive).await;
-    result.unwrap_or_else(|_| panic!("nothing came with {part}"));
+    result.unwrap_or_else(|_| panic!("timed out waiting for a packet containing {part}"));
 }
 
 mod room_history {
@@ -97,20 +101,23 @@ mod room_history {
             loop {
                 let page = history(&node, &format!("?limit={limit}{after}")).await;
                 let events = page.matches(r#""offset""#).count();
-                assert!((1..=limit).contains(&events), "an empty page of {limit}");
+                assert!(
+                    (1..=limit).contains(&events),
+                    "page is empty or exceeds limit {limit}"
+                );
                 for _ in 0..events {
                     assert!(page.contains(&format!(r#""\ud83d {seen} "#)), "{seen}");
                     seen += 1;
                 }
                 let (_, next) = page
                     .rsplit_once(r#""next":"#)
-                    .expect("it says what is next");
+                    .expect("page has a `next` field");
                 match next.strip_prefix('"').and_then(|next| next.split_once('"')) {
                     Some((next, _)) => after = format!("&after={next}"),
                     None => break,
                 }
             }
-            assert_eq!(seen, EVENTS, "in pages of {limit}");
+            assert_eq!(seen, EVENTS, "with page size {limit}");
         }
     }
 }
@@ -125,7 +132,7 @@ async fn ack_arguments_reach_api_caller_verbatim() {
             let id = packet
                 .strip_prefix("42")
                 .and_then(|rest| rest.split_once('['));
-            let (id, _) = id.unwrap_or_else(|| panic!("an event was due, came {packet}"));
+            let (id, _) = id.unwrap_or_else(|| panic!("expected an event, got {packet}"));
             alice.send(format!("43{id}[{arg},2]")).await;
         };
         let ask = r#"{"user":"alice","event":"ask","ack":{"timeoutMs":5000}}"#;

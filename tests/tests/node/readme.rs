@@ -67,7 +67,7 @@ fn every_command_is_run() {
     assert_eq!(named, run.collect::<BTreeSet<_>>());
     let gate = commands("gate");
     let program = gate.split_whitespace().next().expect("a command");
-    let metadata = fs::metadata(root().join(program)).expect("it is there");
+    let metadata = fs::metadata(root().join(program)).expect("file exists");
     assert!(metadata.permissions().mode() & 0o111 != 0);
 }
 
@@ -167,14 +167,13 @@ pub(super) struct Sandbox(TempDir);
 
 impl Sandbox {
     pub(super) fn new() -> Sandbox {
-        let sandbox = Sandbox(tempfile::tempdir().expect("a temporary folder can be made"));
-        fs::create_dir(sandbox.path().join("bin")).expect("the test's folder can be written");
+        let sandbox = Sandbox(tempfile::tempdir().expect("create temp dir"));
+        fs::create_dir(sandbox.path().join("bin")).expect("write to temp dir");
         sandbox.install_stub("cargo", CARGO_STUB);
         sandbox.install_stub("npm", NPM_STUB);
         for program in [node::binary(), trader::binary()] {
-            let name = program.file_name().expect("it has a name");
-            symlink(&program, sandbox.path().join("bin").join(name))
-                .expect("the test's folder can be written");
+            let name = program.file_name().expect("binary has a file name");
+            symlink(&program, sandbox.path().join("bin").join(name)).expect("write to temp dir");
         }
         sandbox
     }
@@ -184,7 +183,7 @@ impl Sandbox {
     }
 
     fn write(&self, name: &str, text: &str) {
-        fs::write(self.path().join(name), text).expect("the test's folder can be written");
+        fs::write(self.path().join(name), text).expect("write to temp dir");
     }
 
     fn read(&self, name: &str) -> String {
@@ -195,13 +194,13 @@ impl Sandbox {
         let name = format!("bin/{name}");
         self.write(&name, &format!("#!/bin/bash\nset -e\n{script}"));
         let executable = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(self.path().join(name), executable).expect("it is ours");
+        fs::set_permissions(self.path().join(name), executable).expect("set permissions");
     }
 
     /// Runs `script`, asserts that it succeeds and returns its stdout. Processes that it started
     /// are killed when it exits.
     pub(super) fn run(&self, script: &str) -> String {
-        let path = std::env::var("PATH").expect("there is a PATH");
+        let path = std::env::var("PATH").expect("PATH is set");
         let output = Command::new("unshare")
             .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
             .args(["bash", "-c", &format!("{PRELUDE}{script}")])

@@ -275,7 +275,7 @@ async fn history_size_is_linear_in_room_count() {
     let node = Node::new().tables(ALERTS_CHANNEL).start().await;
     let bytes = async || {
         let health = node.health().await;
-        health["recovery"]["bytes"].as_u64().expect("it is counted")
+        health["recovery"]["bytes"].as_u64().expect("history size")
     };
     emit_alert(&node, 100, 1).await;
     let bytes_for_100_rooms = bytes().await;
@@ -316,7 +316,7 @@ async fn explicit_disconnect_prevents_recovery() {
     let recovery = client.recovery();
     client.disconnect().await;
     // Otherwise the reconnect could overtake the DISCONNECT.
-    eventually("the node knows", async || {
+    eventually("the node has processed the disconnect", async || {
         let alice = node.get("/api/v1/users/alice").await;
         alice["connected"] == false
     })
@@ -347,7 +347,7 @@ mod not_offered {
             client.subscribe("trades", Value::Null).await;
             trade(&node, 0, 1).await;
             let event = client.expect("trade:executed").await;
-            assert_eq!(event.args, [json!({"n": 0})], "no offset follows");
+            assert_eq!(event.args, [json!({"n": 0})], "no offset may be appended");
         }
     }
 

@@ -39,7 +39,10 @@ fn doc_lists_every_rule_the_simulation_can_disable() {
         .filter(|name| name.starts_with(char::is_uppercase))
         .collect();
     let source = read("rules.rs");
-    let list = source.split("enum Rule {").nth(1).expect("they are listed");
+    let list = source
+        .split("enum Rule {")
+        .nth(1)
+        .expect("`enum Rule` exists");
     let list = list.split("\n}").next().unwrap_or_default();
     let variants = list
         .lines()
@@ -54,8 +57,8 @@ fn comments_cite_only_documented_rules() {
     let known: BTreeSet<&str> = rules(&page).into_iter().map(|(rule, _)| rule).collect();
     let (mut dirs, mut cited) = (vec![root().join(SLOTS_DIR)], BTreeSet::new());
     while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(&dir).expect("the sources are there") {
-            let path = entry.expect("a folder can be read").path();
+        for entry in fs::read_dir(&dir).expect("read source dir") {
+            let path = entry.expect("read dir entry").path();
             if path.is_dir() {
                 dirs.push(path);
                 continue;
@@ -68,7 +71,10 @@ fn comments_cite_only_documented_rules() {
     }
     assert!(!cited.is_empty());
     cited.retain(|rule| !known.contains(&**rule));
-    assert!(cited.is_empty(), "{RECOVERY_DOC} has no {cited:?}");
+    assert!(
+        cited.is_empty(),
+        "rules missing from {RECOVERY_DOC}: {cited:?}"
+    );
 }
 
 /// Parses the rule tables into each rule's name and the code spans in its other columns.
@@ -76,7 +82,7 @@ fn rules(page: &str) -> Vec<(&str, Vec<&str>)> {
     let rows = page.lines().filter_map(|line| line.strip_prefix("| **"));
     rows.map(|row| {
         let (rule, row) = row.split_once("**").expect("a rule has a name");
-        let (_, named) = row.split_once(" | ").expect("a rule is kept by something");
+        let (_, named) = row.split_once(" | ").expect("rule row has a code column");
         (rule, named.split('`').skip(1).step_by(2).collect())
     })
     .collect()

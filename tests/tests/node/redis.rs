@@ -43,10 +43,13 @@ impl RawRedis {
     }
 
     async fn round_trip(&mut self, line: &str) -> String {
-        self.0.write_all(line.as_bytes()).await.expect("it is read");
+        self.0
+            .write_all(line.as_bytes())
+            .await
+            .expect("write to socket");
         let mut reply = vec![0; 1000];
         let len = timeout(DEFAULT_TIMEOUT, self.0.read(&mut reply)).await;
-        let len = len.expect("there is an answer").expect("it can be read");
+        let len = len.expect("reply before timeout").expect("read succeeds");
         String::from_utf8_lossy(&reply[..len]).into_owned()
     }
 }
@@ -106,7 +109,7 @@ async fn bad_auth_and_unsupported_commands_get_clear_errors() {
     assert!(raw.round_trip(&wrong).await.starts_with("-WRONGPASS"));
     let (_, key, _) = node.command(&["key", "create", "reader", "--scope", "read"], "");
     let key = key.split_whitespace().find(|arg| arg.starts_with("tk_"));
-    let key = key.expect("the key is shown");
+    let key = key.expect("key is printed");
     let reply = raw.round_trip(&format!("AUTH {key}\r\n")).await;
     assert!(reply.starts_with("-NOPERM"), "{reply}");
     assert_eq!(
@@ -128,7 +131,11 @@ async fn bad_auth_and_unsupported_commands_get_clear_errors() {
             .await
             .starts_with("-ERR Protocol error")
     );
-    assert_eq!(raw.round_trip("").await, "", "it is closed");
+    assert_eq!(
+        raw.round_trip("").await,
+        "",
+        "the connection must be closed"
+    );
 }
 
 #[tokio::test]
@@ -153,10 +160,13 @@ async fn flood_and_garbage_do_not_slow_other_clients() {
             let garbage = [255u8, 0, number, b'*', b'9', b'\n'].repeat(20_000);
             match number % 5 {
                 0 => drop(write.write_all(&garbage).await),
-                _ => write.write_all(flood.as_bytes()).await.expect("it is read"),
+                _ => write
+                    .write_all(flood.as_bytes())
+                    .await
+                    .expect("write to socket"),
             }
             drop(write);
-            let replies = replies.await.expect("it does not panic");
+            let replies = replies.await.expect("task does not panic");
             let lines = replies.split(|byte| *byte == b'\n').count() - 1;
             assert!(number % 5 == 0 || lines == 15_001, "{lines}");
         }));
@@ -230,13 +240,19 @@ async fn invalid_publish_gets_reply_and_keeps_connection() {
     for (bytes, expected) in [
         (publish(&event("deep", &deep)), ":0\r\n"),
         (publish(&event("long", &long)), ":0\r\n"),
-        (cache, "-ERR the command 'SET' with 3 words"),
-        (command(&many), "-ERR the command 'DEL' with 101 words"),
+        (cache, "-ERR unsupported command 'SET' with 3 arguments"),
+        (
+            command(&many),
+            "-ERR unsupported command 'DEL' with 101 arguments",
+        ),
         (publish(&event("small", b"\x01")), ":1\r\n"),
     ] {
-        raw.0.write_all(&bytes).await.expect("it is read");
+        raw.0.write_all(&bytes).await.expect("write to socket");
         let reply = raw.round_trip("").await;
-        assert!(reply.starts_with(expected), "{reply} instead of {expected}");
+        assert!(
+            reply.starts_with(expected),
+            "expected {expected}, got {reply}"
+        );
     }
     assert_eq!(ann.expect("small").await.args[0], 1);
     let log = node.log();
@@ -248,12 +264,12 @@ async fn silent_connections_do_not_block_new_ones() {
     // Raise the open file limit for this process and the node that inherits it.
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).expect("a process may have what it may have");
+    setrlimit(Resource::Nofile, files).expect("raise open file limit");
     let (_node, address, _ann) = node().await;
     let mut silent = Vec::new();
     for _ in 0..4200 {
-        let socket = tokio::net::TcpSocket::new_v4().expect("there are files enough");
-        let address = address.parse().expect("it is an address");
+        let socket = tokio::net::TcpSocket::new_v4().expect("create socket");
+        let address = address.parse().expect("valid address");
         silent.push(tokio::spawn(socket.connect(address)));
     }
     tokio::time::sleep(Duration::from_secs(1)).await;

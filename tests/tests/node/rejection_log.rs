@@ -73,7 +73,7 @@ async fn rate_limit_and_handshake_rejections_name_their_setting() {
         (
             "/socket.io/?EIO=3&transport=polling",
             400,
-            "none: the client must be newer",
+            "none: upgrade the client",
             "203",
         ),
     ] {

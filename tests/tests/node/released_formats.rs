@@ -24,8 +24,8 @@ fn fixture_path(format: &str, file: &str) -> PathBuf {
 
 /// Loads the description of a fixture's contents.
 fn expected_contents(format: &str) -> Value {
-    let text = std::fs::read_to_string(fixture_path(format, "holds.json")).expect("it is there");
-    serde_json::from_str(&text).expect("it is JSON")
+    let text = std::fs::read_to_string(fixture_path(format, "holds.json")).expect("file exists");
+    serde_json::from_str(&text).expect("valid JSON")
 }
 
 async fn post(address: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Response {
@@ -57,10 +57,13 @@ async fn assert_credentials_work(node: &RunningNode, expected: &Value) {
     let event = json!({"room": "nobody", "event": "e"});
     let emit = post(node.private(), "/api/v1/emit", &key, &event).await;
     assert_eq!(emit.status, 202);
-    for session in expected["sessions"].as_array().expect("a list") {
+    for session in expected["sessions"].as_array().expect("JSON array") {
         let client = node.client().auth(session.clone()).connect().await;
-        client.expect("the session counts").disconnect().await;
-        let id = session["sessionID"].as_str().expect("a text");
+        client
+            .expect("connect with stored session")
+            .disconnect()
+            .await;
+        let id = session["sessionID"].as_str().expect("string value");
         let found = node.get(&format!("/api/v1/sessions/{id}")).await;
         assert_eq!(&found, session);
     }
@@ -76,7 +79,7 @@ async fn released_data_dirs_open_intact() {
 async fn assert_data_dir_opens(format: &str) {
     let expected = expected_contents(format);
     let node = Node::new().config("recovery.window", RECOVERY_WINDOW);
-    std::fs::create_dir_all(node.data_dir()).expect("the folder can be made");
+    std::fs::create_dir_all(node.data_dir()).expect("create dir");
     let mut tar = Command::new("tar");
     tar.arg("-xzf")
         .arg(fixture_path(format, "store.tar.gz"))
@@ -88,16 +91,21 @@ async fn assert_data_dir_opens(format: &str) {
     for _ in 0..2 {
         assert_credentials_work(&node, &expected).await;
         let expected_recovery = &expected["recovery"];
-        let text = |name: &str| expected_recovery[name].as_str().expect("a text").to_owned();
+        let text = |name: &str| {
+            expected_recovery[name]
+                .as_str()
+                .expect("string value")
+                .to_owned()
+        };
         let recovery = RecoveryToken {
             pid: text("pid"),
             offset: Some(text("offset")),
         };
         let alice = expected["sessions"][0].clone();
         let client = node.client().auth(alice).recover(&recovery);
-        let mut client = client.connect().await.expect("the session counts");
+        let mut client = client.connect().await.expect("connect with stored session");
         assert!(client.recovered());
-        for number in expected_recovery["sees"].as_array().expect("a list") {
+        for number in expected_recovery["sees"].as_array().expect("JSON array") {
             let event = client.next_event().await;
             assert_eq!(event.args[0]["i"], *number, "{event:?}");
         }
@@ -111,7 +119,7 @@ async fn released_backups_can_be_restored() {
     for format in FORMATS {
         let backup = fixture_path(format, "node.backup");
         let node = Node::new();
-        let restore = ["restore", backup.to_str().expect("a text")];
+        let restore = ["restore", backup.to_str().expect("string value")];
         node.run_ok(&restore, "");
         assert_credentials_work(&node.start().await, &expected_contents(format)).await;
     }
@@ -136,7 +144,7 @@ async fn released_trader_data_dirs_open_intact() {
                 .success()
         );
         let text = std::fs::read_to_string(fixture_path(format, "trader-orders.json"));
-        let expected: Vec<Value> = serde_json::from_str(&text.expect("it is there")).expect("JSON");
+        let expected: Vec<Value> = serde_json::from_str(&text.expect("file exists")).expect("JSON");
         let filled: f64 = expected.iter().filter_map(|it| it["filled"].as_f64()).sum();
         for _ in 0..2 {
             trader.start_with_wrapper(&[]).await;
@@ -150,7 +158,7 @@ async fn released_trader_data_dirs_open_intact() {
                 }
             }
             let statement = trader.get("accounts/ann/trades").await;
-            let trades = statement["trades"].as_array().expect("a list").iter();
+            let trades = statement["trades"].as_array().expect("JSON array").iter();
             let traded: f64 = trades.filter_map(|it| it["quantity"].as_f64()).sum();
             assert!(
                 filled > 0.0 && (traded - filled).abs() < 1e-9,

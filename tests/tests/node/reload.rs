@@ -37,7 +37,7 @@ async fn reload_applies_origins_limits_and_channels_live() {
     let (status, output) = node.reload();
     assert!(status.success(), "{output}");
     let keys = "http.origins, limits.subscriptions_per_user, channels.news";
-    assert_eq!(output, format!("taken over: {keys}\n"));
+    assert_eq!(output, format!("applied: {keys}\n"));
 
     assert_eq!(handshake_status(&node).await, 200);
     let joined = client.call("subscribe:news", json!({})).await;
@@ -58,7 +58,7 @@ async fn invalid_config_changes_nothing() {
     assert_eq!(status.code(), Some(64), "{output}");
     assert!(output.contains("limits.connections = \"many\""), "{output}");
     node.signal_hup();
-    eventually("the log says so", async || {
+    eventually("the error is logged", async || {
         let log = node.log();
         log.contains("nothing has changed") && log.contains("limits.connections = \"many\"")
     })
@@ -75,19 +75,16 @@ async fn reload_lists_settings_that_need_restart() {
     node.reconfigure("log.level", "debug");
     node.reconfigure("http.origins", json!([ORIGIN]));
     node.signal_hup();
-    eventually("the origin is taken over", async || {
+    eventually("the new origin is accepted", async || {
         handshake_status(&node).await == 200
     })
     .await;
-    eventually("the log says what is not", async || {
+    eventually("the setting that needs a restart is logged", async || {
         node.log().contains("restart=[\"log.level\"]")
     })
     .await;
     let (_, output) = node.reload();
-    assert!(
-        output.contains("in need of a restart: log.level"),
-        "{output}"
-    );
+    assert!(output.contains("requires a restart: log.level"), "{output}");
 }
 
 #[tokio::test]
@@ -167,17 +164,21 @@ async fn renewed_certificate_is_loaded_automatically() {
         let metrics = node.metrics().await;
         let mut lines = metrics.lines().map(str::to_owned);
         let found = lines.find(|line| line.starts_with("tidings_tls_certificates_total"));
-        found.expect("the figure is there")
+        found.expect("metric exists")
     };
     assert_eq!(loaded_count().await, "tidings_tls_certificates_total 1");
     node.replace_file("chain.pem", &new.chain);
     node.replace_file("key.pem", &new.key);
-    eventually("the new one is shown", async || {
+    eventually("the new certificate is loaded", async || {
         loaded_count().await == "tidings_tls_certificates_total 2"
     })
     .await;
     new.connect(node.public()).await;
-    assert!(!node.log().contains("cannot be used"));
+    assert!(
+        !node
+            .log()
+            .contains("failed to load the changed certificate")
+    );
 }
 
 #[tokio::test]
@@ -187,16 +188,16 @@ async fn broken_renewal_keeps_old_certificate_and_is_reported() {
     node.replace_file("chain.pem", &new.chain);
     // Outlast the file polling interval and the grace period for half-written files.
     tokio::time::sleep(Duration::from_secs(12)).await;
-    eventually("the log says so", async || {
+    eventually("the error is logged", async || {
         node.log()
-            .contains("the renewed certificate cannot be used")
+            .contains("failed to load the changed certificate")
     })
     .await;
     assert!(has_metric(&node, "tidings_tls_certificates_failed_total 1").await);
     assert!(has_metric(&node, "tidings_tls_files_unusable 1").await);
     old.connect(node.public()).await;
     node.replace_file("chain.pem", &old.chain);
-    eventually("it is mended", async || {
+    eventually("the certificate files are usable again", async || {
         has_metric(&node, "tidings_tls_files_unusable 0").await
     })
     .await;
@@ -211,7 +212,7 @@ async fn not_yet_valid_certificate_is_logged() {
     node.replace_file("key.pem", &early.key);
     let (status, output) = node.reload();
     assert!(status.success(), "{output}");
-    assert!(node.log().contains("no certificate that is valid now"));
+    assert!(node.log().contains("no currently valid certificate"));
 }
 
 #[tokio::test]

@@ -123,20 +123,20 @@ impl BroadcastFixture {
 async fn connect_client(node: &RunningNode) -> (EngineWs, String, TcpStream) {
     let stream = tokio::net::TcpStream::connect(node.public()).await;
     let stream = stream.and_then(tokio::net::TcpStream::into_std);
-    let stream = stream.expect("it listens");
-    let handle = stream.try_clone().expect("there are files to spare");
-    let stream = tokio::net::TcpStream::from_std(stream).expect("it does not block");
+    let stream = stream.expect("TCP connect");
+    let handle = stream.try_clone().expect("clone socket");
+    let stream = tokio::net::TcpStream::from_std(stream).expect("register socket with tokio");
     let query = "EIO=4&transport=websocket";
     let client =
         EngineWs::from_stream(Box::new(stream), node.public(), "/socket.io/", query, &[]).await;
-    let mut client = client.expect("a node without limits lets it in");
+    let mut client = client.expect("WebSocket handshake");
     client.handshake().await;
     client.send("40").await;
     let reply = client.text().await;
     let id = reply
         .strip_prefix("40{\"sid\":\"")
         .and_then(|rest| rest.strip_suffix("\"}"))
-        .unwrap_or_else(|| panic!("an answer without more than an id was due, came {reply}"));
+        .unwrap_or_else(|| panic!("expected a CONNECT reply with only a sid, got {reply}"));
     (client, id.to_owned(), handle)
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tidings_tests::{Node, RunningNode, Script};
 
 async fn wait_until_connected(node: &RunningNode, user: &str) {
-    tidings_tests::eventually("the client is there", async || {
+    tidings_tests::eventually("the client is connected", async || {
         let details = node.get(&format!("/api/v1/users/{user}")).await;
         details["count"] == 1
     })
@@ -17,7 +17,7 @@ async fn sessions_and_keys_survive_restart() {
     let session = node.session("alice").await;
     let create = ["key", "create", "shop", "--scope", "emit", "--json"];
     let out = node.run_ok(&create, "");
-    let created: Value = serde_json::from_str(&out).expect("JSON was asked for");
+    let created: Value = serde_json::from_str(&out).expect("valid JSON");
     let key = created["key"]
         .as_str()
         .expect("the key is printed")
@@ -49,7 +49,7 @@ async fn javascript_clients_reconnect_after_restart() {
         wait_until_connected(&node, &user).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
-        script.await.expect("the client came back");
+        script.await.expect("client reconnects");
     }
 }
 
@@ -69,6 +69,6 @@ async fn python_clients_reconnect_after_restart() {
         wait_until_connected(&node, &user).await;
         node.emit(json!({"user": user, "event": "welcome-back", "data": 1}))
             .await;
-        script.await.expect("the client came back");
+        script.await.expect("client reconnects");
     }
 }

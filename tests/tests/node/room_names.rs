@@ -25,7 +25,10 @@ async fn api_accepts_room(node: &RunningNode, socket: &SioClient, room: &str) ->
         202 => true,
         400 => {
             let message = response["error"]["message"].as_str().unwrap_or_default();
-            assert!(message.starts_with("a room's name has 1 to"), "{response}");
+            assert!(
+                message.starts_with("a room name must be 1 to"),
+                "{response}"
+            );
             false
         }
         _ => panic!("{status} {response}"),
@@ -55,7 +58,7 @@ async fn subscribe_and_emit_accept_same_room_names() {
     let response = ann.call("subscribe:chat", json!({"item": long})).await;
     let message = response["error"]["message"].as_str().unwrap_or_default();
     assert!(
-        message.starts_with("a room's name has 1 to 1024 bytes"),
+        message.starts_with("a room name must be 1 to 1024 bytes"),
         "{response}"
     );
     assert_eq!(

@@ -22,7 +22,7 @@ fn openssl(dir: &Path, arguments: &str) {
 
 #[test]
 fn certificates_and_keys_load_or_fail_with_cause() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("directory");
     for arguments in [
         "req -x509 -nodes -subj /CN=localhost -newkey rsa:2048 -keyout key -out cert",
         "req -x509 -nodes -subj /CN=localhost -newkey rsa:1024 -keyout small-key -out small-cert",
@@ -42,7 +42,7 @@ fn certificates_and_keys_load_or_fail_with_cause() {
         ("cut", key[..key.len() / 2].to_owned()),
         ("damaged", key.replacen("\nMII", "\n!II", 1)),
     ] {
-        fs::write(path(name), text).expect("it can be written");
+        fs::write(path(name), text).expect("write file");
     }
     for (cert_file, key_file, cause) in [
         ("marked-cert", "one-line", None),
@@ -53,11 +53,11 @@ fn certificates_and_keys_load_or_fail_with_cause() {
         (
             "cert",
             "other-key",
-            Some("not that of the first certificate"),
+            Some("does not match the first certificate"),
         ),
         ("key", "cert", Some("swapped")),
         ("der", "key", Some("-inform der")),
-        ("cert", "cut", Some("cut short")),
+        ("cert", "cut", Some("truncated")),
         ("cert", "damaged", Some("damaged")),
     ] {
         let node = Node::new().config("tls.cert", path(cert_file));

@@ -24,7 +24,7 @@ async fn cookie(node: &RunningNode, user: &str) -> String {
 /// Connects a client that authenticates with only the cookie.
 async fn connect_with_cookie(node: &RunningNode, cookie: &str) -> SioClient {
     let connector = node.client().header("Cookie", cookie);
-    connector.connect().await.expect("the cookie is enough")
+    connector.connect().await.expect("connect with cookie")
 }
 
 fn add_user(node: &RunningNode, user: &str) {
@@ -306,7 +306,7 @@ async fn secrets_stay_out_of_the_log() {
     ] {
         assert!(
             !log.contains(secret),
-            "{secret:?} stands in the log:\n{log}"
+            "{secret:?} appears in the log:\n{log}"
         );
     }
 }
@@ -322,7 +322,7 @@ async fn http_logout_ends_session() {
     let response = RawHttp::once(node.public(), "POST", "/auth/logout", &headers, b"").await;
     assert!(matches!(response.status, 200 | 204), "{}", response.status);
     assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
-    eventually("the cookie is worth nothing", async || {
+    eventually("the cookie is rejected", async || {
         node.client()
             .header("Cookie", &cookie)
             .connect()

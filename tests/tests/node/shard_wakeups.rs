@@ -17,13 +17,16 @@ const USERS: [&str; 5] = ["ann", "ben", "cat", "dan", "eve"];
 
 /// Reads a counter of the node's only shard thread from `/proc`.
 fn shard_proc_counter(node: &RunningNode, file: &str, counter: &str) -> u64 {
-    let tasks = std::fs::read_dir(format!("/proc/{}/task", node.id())).expect("it runs");
-    let paths = tasks.map(|task| task.expect("it can be listed").path());
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", node.id())).expect("process is running");
+    let paths = tasks.map(|task| task.expect("read dir entry").path());
     let is_named = |path: &std::path::PathBuf| {
         std::fs::read_to_string(path.join("comm")).is_ok_and(|name| name.trim() == "shard-0")
     };
-    let path = paths.into_iter().find(is_named).expect("it has the thread");
-    let all = std::fs::read_to_string(path.join(file)).expect("the kernel counts");
+    let path = paths
+        .into_iter()
+        .find(is_named)
+        .expect("shard thread exists");
+    let all = std::fs::read_to_string(path.join(file)).expect("read /proc counters");
     let count = all.lines().find_map(|line| line.strip_prefix(counter));
     count
         .and_then(|count| count.trim().parse().ok())
@@ -106,7 +109,7 @@ async fn idle_shard_does_not_wake_every_second() {
             return;
         }
     }
-    panic!("it never slept for a second and a half");
+    panic!("the idle shard never slept for 1.5 s");
 }
 
 /// The second broadcast is queued until the shard's cooldown ends, and the shard sleeps meanwhile.
@@ -129,10 +132,10 @@ async fn inline_delivery_does_not_overtake_queued_emits() {
             let emit = json!({*target: name, "event": "e", "args": [round, nth]}).to_string();
             let headers = [("authorization", &*key)];
             let sent = http.send_request("POST", "/api/v1/emit", &headers, emit.as_bytes());
-            sent.await.expect("it is taken");
+            sent.await.expect("send request");
         }
         for nth in 0..emits.len() {
-            assert_eq!(http.response().await.expect("it answers").status, 202);
+            assert_eq!(http.response().await.expect("receive response").status, 202);
             let args = clients[0].expect("e").await.args;
             assert_eq!(args, [json!(round), json!(nth)]);
         }
@@ -149,13 +152,17 @@ async fn slow_reader_gets_inline_events_in_order_until_closed() {
         .config("limits.outbox", "64KiB");
     let (node, _) = start_with_clients(node, &[]).await;
     let session = node.session("slow").await;
-    let mut slow = node.client().open_engine().await.expect("it opens");
+    let mut slow = node
+        .client()
+        .open_engine()
+        .await
+        .expect("Engine.IO handshake");
     slow.send(format!("40{}", session.auth())).await;
     slow.text().await;
     let filler = "x".repeat(15 << 10);
     let mut sent = 0;
     while node.get("/api/v1/users/slow").await["sockets"][0].is_object() {
-        assert!(sent < 10_000, "it is not closed");
+        assert!(sent < 10_000, "the slow reader was never closed");
         for _ in 0..10 {
             node.emit(json!({"user": "slow", "event": "e", "args": [sent, filler]}))
                 .await;
@@ -167,8 +174,10 @@ async fn slow_reader_gets_inline_events_in_order_until_closed() {
     for number in 0.. {
         match slow.recv().await {
             Incoming::Text(text) => assert!(text.starts_with(&format!(r#"42["e",{number},"#))),
-            Incoming::Closed(_) => return assert!((1..sent).contains(&number), "{number} came"),
-            Incoming::Binary(bytes) => panic!("no binary was sent: {bytes:?}"),
+            Incoming::Closed(_) => {
+                return assert!((1..sent).contains(&number), "received {number} events");
+            }
+            Incoming::Binary(bytes) => panic!("unexpected binary message: {bytes:?}"),
         }
     }
 }

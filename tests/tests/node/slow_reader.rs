@@ -36,7 +36,11 @@ async fn slow_reader_is_closed_without_affecting_others() {
         .start()
         .await;
     let slow = node.session("slow").await;
-    let mut stuck = node.client().open_engine().await.expect("it opens");
+    let mut stuck = node
+        .client()
+        .open_engine()
+        .await
+        .expect("Engine.IO handshake");
     stuck.send(format!("40{}", slow.auth())).await;
     stuck.text().await;
     let mut quick = node.connect_new_session("quick").await;
@@ -66,7 +70,7 @@ async fn slow_reader_is_closed_without_affecting_others() {
         match stuck.recv().await {
             Incoming::Text(_) => {}
             Incoming::Closed(frame) => break frame,
-            Incoming::Binary(bytes) => panic!("no binary was sent: {bytes:?}"),
+            Incoming::Binary(bytes) => panic!("unexpected binary message: {bytes:?}"),
         }
     };
     if let Some((code, reason)) = end {
@@ -105,7 +109,11 @@ async fn slow_reader_gets_conflated_quotes_in_order() {
         .start()
         .await;
     let slow = node.session("slow").await;
-    let mut stuck = node.client().open_engine().await.expect("it opens");
+    let mut stuck = node
+        .client()
+        .open_engine()
+        .await
+        .expect("Engine.IO handshake");
     stuck.send(format!("40{}", slow.auth())).await;
     stuck.text().await;
     stuck

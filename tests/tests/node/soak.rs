@@ -52,12 +52,12 @@ impl SoakUser {
 
     /// Receives all outstanding trades, checking their order.
     async fn catch_up(&mut self) {
-        let client = self.client.as_mut().expect("it is connected");
+        let client = self.client.as_mut().expect("client is connected");
         while self.received < self.sent {
             let event = client.expect("trade:executed").await;
             assert_eq!(
                 event.args[0]["n"], self.received,
-                "of {}",
+                "user {}",
                 self.session.user_id
             );
             self.received += 1;
@@ -69,7 +69,7 @@ impl SoakUser {
         let recovery = self
             .client
             .take()
-            .expect("it is connected")
+            .expect("client is connected")
             .drop_connection();
         for _ in 0..3 {
             self.trade(node).await;
@@ -119,8 +119,7 @@ async fn soak_loses_no_events_and_leaks_no_memory() {
             warm_rss.get_or_insert_with(|| resident_bytes(node.id()));
         }
     }
-    let grown =
-        resident_bytes(node.id()).saturating_sub(warm_rss.expect("there were rounds enough"));
+    let grown = resident_bytes(node.id()).saturating_sub(warm_rss.expect("warm-up completed"));
     assert!(
         grown < MAX_MEMORY_GROWTH_BYTES,
         "{} KiB more after {round} rounds",
@@ -131,7 +130,7 @@ async fn soak_loses_no_events_and_leaks_no_memory() {
         .map(|user| {
             user.client
                 .take()
-                .expect("it is connected")
+                .expect("client is connected")
                 .drop_connection()
         })
         .collect();

@@ -39,6 +39,6 @@ async fn real_clients_miss_no_trades_across_restarts() {
         round += 1;
         tokio::time::sleep(Duration::from_secs(4)).await;
     }
-    let printed = script.await.expect("nobody missed anything");
+    let printed = script.await.expect("no client missed a trade");
     assert!(printed.contains("recoveries"), "{printed}");
 }

@@ -52,7 +52,7 @@ async fn join(ws: &mut EngineWs, namespace: &str, payload: &str) -> String {
         .strip_prefix(&connect)
         .unwrap_or_else(|| panic!("{connect}: {reply}"));
     let body: Value = serde_json::from_str(body).unwrap_or_else(|e| panic!("{reply}: {e}"));
-    let keys: Vec<_> = body.as_object().expect("an object").keys().collect();
+    let keys: Vec<_> = body.as_object().expect("JSON object").keys().collect();
     assert_eq!(keys, ["sid"], "{connect}: {reply}");
     let payload = if payload.is_empty() { "{}" } else { payload };
     let auth = format!(r#"42{namespace}["auth",{payload}]"#);
@@ -166,15 +166,18 @@ mod connect {
                 match ws.recv().await {
                     Incoming::Text(text) if text == "2" => ws.send("3").await,
                     Incoming::Closed(_) => break,
-                    other => panic!("the end was due, came {other:?}"),
+                    other => panic!("expected a close, got {other:?}"),
                 }
-                assert!(start.elapsed() < DEFAULT_TIMEOUT / 2, "it is still open");
+                assert!(
+                    start.elapsed() < DEFAULT_TIMEOUT / 2,
+                    "the connection is still open"
+                );
             }
             if start.elapsed() >= Duration::from_millis(950) {
                 return;
             }
         }
-        panic!("it was closed too soon each time");
+        panic!("every connection closed before the connect timeout");
     }
 
     #[tokio::test]

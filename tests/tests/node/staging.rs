@@ -17,7 +17,7 @@ async fn schwab_refresh_token(exchange: &Exchange) -> String {
     let path = format!("/v1/oauth/authorize?{redirect}");
     let form = b"user=ann&password=secret&answer=allow";
     let page = RawHttp::once(&address, "POST", &path, &[], form).await;
-    let redirect = page.header("location").expect("it sends her back");
+    let redirect = page.header("location").expect("redirect location");
     let code = redirect.split(['=', '&']).nth(1).expect("a code");
     let basic = [("Authorization", "Basic cHJvZ3JhbTprbm93bg==")];
     let form = format!("grant_type=authorization_code&code={code}");
@@ -39,7 +39,7 @@ async fn private_key() -> String {
 async fn validate_tries_every_order_type_at_every_broker() {
     let exchange = Exchange::start(&["--rate", "100000"]).await;
     exchange.set_price(100).await;
-    let dir = tempfile::tempdir().expect("a folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let file = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
     let url = exchange.url();
     let variables = format!(
@@ -51,17 +51,17 @@ async fn validate_tries_every_order_type_at_every_broker() {
         schwab_refresh_token(&exchange).await,
         private_key().await,
     );
-    fs::write(file(".env"), variables).expect("it can be written");
+    fs::write(file(".env"), variables).expect("write file");
     let report = file("report");
     let validate = ["validate", "--env-file", &file(".env"), "--report", &report];
     let (succeeded, output) = trader::run(&validate);
     assert!(
-        succeeded && output.contains("REDIS_URL is set, and nothing needs it"),
+        succeeded && output.contains("REDIS_URL is set but not used"),
         "{output}"
     );
-    let rows = fs::read_to_string(file("report.json")).expect("it is there");
-    let rows: Value = serde_json::from_str(&rows).expect("it is JSON");
-    let rows = rows.as_array().expect("a list");
+    let rows = fs::read_to_string(file("report.json")).expect("file exists");
+    let rows: Value = serde_json::from_str(&rows).expect("valid JSON");
+    let rows = rows.as_array().expect("JSON array");
     let (nodes, orders): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row["broker"] == "node");
     let has_passed = |row: &&Value| row["environment"] == "exchange" && row["outcome"] == "passed";
     assert!(
@@ -71,10 +71,10 @@ async fn validate_tries_every_order_type_at_every_broker() {
     let outcomes: Vec<_> = nodes.iter().map(|row| &row["outcome"]).collect();
     assert_eq!(outcomes, ["skipped", "passed"], "{rows:?}");
     let open = exchange.get("/v2/orders").await;
-    assert_eq!(open, json!([]), "nothing is left");
+    assert_eq!(open, json!([]), "no order may be left open");
 
     // A broker with missing variables is skipped, with the reason.
-    fs::write(file(".env"), "ALPACA_API_KEY=ann\n").expect("it can be written");
+    fs::write(file(".env"), "ALPACA_API_KEY=ann\n").expect("write file");
     let (_, output) = trader::run(&validate);
     assert!(
         output.contains("– alpaca  market     not run   ALPACA_SECRET_KEY not set"),
@@ -85,11 +85,11 @@ async fn validate_tries_every_order_type_at_every_broker() {
 #[tokio::test]
 async fn stress_stays_within_broker_rate_limit() {
     let exchange = Exchange::start(&["--rate", "25"]).await;
-    let dir = tempfile::tempdir().expect("a folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let file = dir.path().join(".env");
     let url = exchange.url();
     let variables = format!("ALPACA_API_KEY=ann\nALPACA_SECRET_KEY=secret\nALPACA_BASE_URL={url}");
-    fs::write(&file, variables).expect("it can be written");
+    fs::write(&file, variables).expect("write file");
     let file = file.to_str().expect("UTF-8");
     let stress = ["stress", "alpaca", "--seconds", "3", "--env-file", file];
     let (succeeded, output) = trader::run(&stress);
@@ -99,8 +99,11 @@ async fn stress_stays_within_broker_rate_limit() {
     );
     let (_, unthrottled) = output
         .split_once("without it: ")
-        .expect("it tries that, too");
-    assert!(!unthrottled.contains("; 0 were answered 429"), "{output}");
+        .expect("output includes the unthrottled run");
+    assert!(
+        !unthrottled.contains("; 0 were rate-limited (429)"),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -125,9 +128,12 @@ async fn onboarding_reaches_first_trade_and_notifies_discord() {
     };
     let (is_filled, output) = buy("1", "one");
     assert!(is_filled && output.contains("filled at 100.01"), "{output}");
-    eventually("all is done", async || trader.command("onboard ann").0).await;
+    eventually("onboarding is complete", async || {
+        trader.command("onboard ann").0
+    })
+    .await;
     let requests = discord.requests();
-    let text: Value = serde_json::from_slice(&requests[0].body).expect("it is JSON");
+    let text: Value = serde_json::from_slice(&requests[0].body).expect("valid JSON");
     assert_eq!(text["content"], "ann: buy 1 AAPL at 100.01 (one)");
     let (is_filled, output) = buy("1000000", "two");
     // If the buying power is already known, the trader rejects the order without sending it.

@@ -101,23 +101,26 @@ async fn environment_overrides_config_file() {
         .env("TIDINGS_AUTH__MODE", "none")
         .start()
         .await;
-    node.client().connect().await.expect("nobody is asked");
+    node.client()
+        .connect()
+        .await
+        .expect("connect without session");
 }
 
 #[tokio::test]
 async fn printed_default_config_is_valid() {
     let out = Node::new().run_ok(&["config"], "");
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let dir = tempfile::tempdir().expect("create temp dir");
     let path = dir.path().join("printed.toml");
-    std::fs::write(&path, &out).expect("it can be written");
-    let path = path.to_str().expect("a path in UTF-8");
+    std::fs::write(&path, &out).expect("write file");
+    let path = path.to_str().expect("UTF-8 path");
     Node::new().run_ok(&["check", "--config", path], "");
 }
 
 #[tokio::test]
 async fn error_names_port_in_use() {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let address = taken.local_addr().expect("it is bound").to_string();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("bind to a free port");
+    let address = taken.local_addr().expect("socket is bound").to_string();
     let (status, log) = Node::new()
         .config("listen.public", address.as_str())
         .run_to_end()
@@ -133,7 +136,7 @@ mod store {
     async fn store_locked_by_another_node_is_not_opened() {
         let first = Node::new().start().await;
         let data = first.data_dir();
-        let data = data.to_str().expect("a path in UTF-8");
+        let data = data.to_str().expect("UTF-8 path");
         let start = std::time::Instant::now();
         let (status, log) = Node::new().config("node.data_dir", data).run_to_end().await;
         assert!(!status.success(), "{log}");
@@ -146,16 +149,16 @@ mod store {
     /// Truncates sled's snapshot, as a power failure would. Sled can rebuild it from its log.
     fn truncate_snapshot(sled: &Path) {
         let snapshot = std::fs::read_dir(sled)
-            .expect("the store is there")
-            .map(|entry| entry.expect("it can be listed").path())
+            .expect("read store dir")
+            .map(|entry| entry.expect("read dir entry").path())
             .find(|path| path.to_string_lossy().contains("/snap."))
             .expect("a clean stop leaves a snapshot");
-        let half = std::fs::metadata(&snapshot).expect("it is there").len() / 2;
+        let half = std::fs::metadata(&snapshot).expect("file exists").len() / 2;
         let file = std::fs::File::options()
             .write(true)
             .open(&snapshot)
-            .expect("it can be opened");
-        file.set_len(half).expect("it can be cut");
+            .expect("open snapshot");
+        file.set_len(half).expect("truncate snapshot");
     }
 
     #[tokio::test]
@@ -172,11 +175,11 @@ mod store {
             .lines()
             .find(|line| line.contains("rebuilt=Some"))
             .map(str::to_owned);
-        let line = line.unwrap_or_else(|| panic!("nothing is told of it:\n{}", node.log()));
+        let line = line.unwrap_or_else(|| panic!("the rebuild was not logged:\n{}", node.log()));
         let path = line
             .split('"')
             .nth(1)
-            .expect("the copy's path stands in the log");
+            .expect("log line has the path of the copy");
         assert!(Path::new(path).is_dir(), "{line}");
         node.connect(&alice).await;
         let health = node.health().await;

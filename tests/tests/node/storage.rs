@@ -53,7 +53,7 @@ async fn health(node: &RunningNode) -> (u16, Value) {
 }
 
 async fn wait_until_stuck(node: &RunningNode) {
-    eventually("health says that it is stuck", async || {
+    eventually("health reports stuck", async || {
         health(node).await == (503, json!("stuck"))
     })
     .await;
@@ -85,7 +85,7 @@ async fn node_exits_when_storage_hangs_on_healthy_disk() {
     assert_eq!(status.code(), Some(1), "{output}");
     assert!(output.contains("stuck"), "{output}");
     let (_, output, _) = node.command(&["doctor"], "");
-    assert!(output.contains("storage has not moved"), "{output}");
+    assert!(output.contains("storage has made no progress"), "{output}");
     assert!(
         node.metrics()
             .await
@@ -93,7 +93,7 @@ async fn node_exits_when_storage_hangs_on_healthy_disk() {
     );
 
     let SocketEnd::Closed(frame) = client.wait_for_end().await else {
-        panic!("DISCONNECT would keep the client away for good")
+        panic!("got DISCONNECT, after which clients do not reconnect")
     };
     assert!(frame.is_none_or(|(code, _)| code == 1013));
     let status = node
@@ -121,7 +121,7 @@ async fn hung_disk_does_not_disconnect_clients() {
     let mut client = client_with_persisted_state(&node, &alice).await;
     // Make the disk probe hang: writing to a FIFO blocks until it has a reader.
     let probe = node.data_dir().join("store/probe");
-    mkfifoat(CWD, &probe, Mode::RWXU).expect("the store's folder can be written");
+    mkfifoat(CWD, &probe, Mode::RWXU).expect("create FIFO");
     let mut holder = suspend_thread(&node, STORE_THREAD).await;
     tokio::time::sleep(LONG_STALL).await;
     assert_eq!(health(&node).await, (503, json!("stuck")));
@@ -133,7 +133,7 @@ async fn hung_disk_does_not_disconnect_clients() {
     assert_serving(&node, &mut client).await;
 
     holder.send_line("go on").await;
-    eventually("health is well again", async || {
+    eventually("health is ok again", async || {
         health(&node).await == (200, json!("ok"))
     })
     .await;
@@ -147,13 +147,13 @@ async fn reads_succeed_while_writes_hang() {
     let carol = node.session("carol").await;
     let mut client = client_with_persisted_state(&node, &alice).await;
     let probe = node.data_dir().join("store/probe");
-    mkfifoat(CWD, &probe, Mode::RWXU).expect("the store's folder can be written");
+    mkfifoat(CWD, &probe, Mode::RWXU).expect("create FIFO");
     let mut holder = suspend_thread(&node, WRITER_THREAD).await;
     // More logins than the store's queue holds.
     let login = || node.api("POST", "/api/v1/sessions", json!({"userId": "bob"}));
     let logins = futures_util::future::join_all((0..1100).map(|_| login()));
     let result = tokio::time::timeout(Duration::from_secs(3), logins).await;
-    assert!(result.is_err(), "they cannot be kept");
+    assert!(result.is_err(), "logins must block while writes hang");
     node.connect(&alice).await;
     // Blocked writes eventually time out.
     tokio::time::sleep(LONG_STALL).await;
@@ -169,13 +169,13 @@ async fn reads_succeed_while_writes_hang() {
     let path = format!("/api/v1/sessions/{}", carol.session_id);
     assert_eq!(node.api("DELETE", &path, Value::Null).await.0, 503);
     let refused = node.client().auth(carol.auth()).connect().await;
-    assert!(refused.is_err(), "her session has ended");
+    assert!(refused.is_err(), "the deleted session was accepted");
     // Recoverable rooms still work, since the journal has its own files.
     node.post_trade("alice", json!({"n": 2})).await;
     client.expect("trade:executed").await;
 
     holder.send_line("go on").await;
-    eventually("health is well again", async || {
+    eventually("health is ok again", async || {
         health(&node).await == (200, json!("ok"))
     })
     .await;
@@ -214,10 +214,13 @@ async fn node_exits_when_storage_fails() {
         maximum: None,
     };
     let id = Pid::from_raw(node.id() as i32);
-    prlimit(id, Resource::Fsize, limit).expect("it is this user's");
+    prlimit(id, Resource::Fsize, limit).expect("set file size limit");
     let limited_at = Instant::now();
     while health(&node).await != (503, json!("failed")) {
-        assert!(limited_at.elapsed() < Duration::from_secs(10), "it goes on");
+        assert!(
+            limited_at.elapsed() < Duration::from_secs(10),
+            "storage never failed"
+        );
         let filler = "x".repeat(10_000);
         let path = "/api/v1/users/alice/trades/executed";
         node.api("POST", path, json!({ "filler": filler })).await;
@@ -229,7 +232,10 @@ async fn node_exits_when_storage_fails() {
     // The exit is delayed, so that a node that fails on every start does not spin in a restart
     // loop.
     let uptime = start.elapsed();
-    assert!(uptime > Duration::from_secs(12), "it lived for {uptime:?}");
+    assert!(
+        uptime > Duration::from_secs(12),
+        "the node exited after only {uptime:?}"
+    );
     node.start_again().await;
     node.connect(&alice).await;
 }

@@ -37,7 +37,10 @@ async fn watchdog_is_fed_only_while_all_shards_respond() {
     let notification = manager
         .next_within(WATCHDOG_TIMEOUT + WATCHDOG_TIMEOUT / 2)
         .await;
-    assert_eq!(notification, None, "a shard stands still");
+    assert_eq!(
+        notification, None,
+        "the watchdog was fed while a shard hung"
+    );
     let health = RawHttp::get(node.private(), "/health").await;
     assert_eq!(
         (health.status, health.json()),
@@ -53,7 +56,7 @@ async fn watchdog_is_fed_only_while_all_shards_respond() {
 
     holder.send_line("go on").await;
     manager.expect("WATCHDOG=1").await;
-    eventually("health is well again", async || {
+    eventually("health is ok again", async || {
         node.command(&["health"], "").0.success()
     })
     .await;

@@ -17,7 +17,7 @@ fn unit_path(name: &str) -> PathBuf {
 
 /// Parses a unit file, keeping the last value of each setting.
 fn unit_settings(name: &str) -> BTreeMap<String, String> {
-    let text = std::fs::read_to_string(unit_path(name)).expect("it is there");
+    let text = std::fs::read_to_string(unit_path(name)).expect("file exists");
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     let pairs = pairs.filter(|(name, _)| !name.starts_with('#'));
     pairs
@@ -32,7 +32,7 @@ fn services_pass_systemd_security_analysis() {
     analyze.args(["security", "--offline=yes", "--threshold=15", "--no-pager"]);
     let services = SERVICES.map(unit_path);
     let output = analyze.args(services).output();
-    let output = output.expect("systemd-analyze runs: `tests/run --setup` installs it");
+    let output = output.expect("failed to run systemd-analyze; `tests/run --setup` installs it");
     assert!(
         output.status.success(),
         "{}{}",
@@ -46,7 +46,9 @@ fn stop_timeout_exceeds_drain_deadline() {
     let seconds: u64 = unit_settings("tidings.service")["TimeoutStopSec"]
         .parse()
         .expect("seconds");
-    let drain = Config::load(None, []).expect("defaults are legal").drain;
+    let drain = Config::load(None, [])
+        .expect("default config is valid")
+        .drain;
     assert!(Duration::from_secs(seconds) >= drain.deadline + Duration::from_secs(10));
 }
 

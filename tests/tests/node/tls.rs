@@ -25,7 +25,7 @@ async fn tls_serves_http_and_websocket() {
     let query = "EIO=4&transport=websocket";
     let mut ws = EngineWs::from_stream(stream, "localhost", "/socket.io/", query, &[])
         .await
-        .expect("the upgrade is taken");
+        .expect("WebSocket handshake");
     assert!(ws.handshake().await["sid"].is_string());
 }
 
@@ -34,8 +34,8 @@ async fn javascript_client_connects_over_tls() {
     let certificate = Certificate::new();
     let node = node(&certificate).await;
     let session = node.session("alice").await;
-    let ca_file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-    std::fs::write(ca_file.path(), &certificate.ca_pem).expect("it can be written");
+    let ca_file = tempfile::NamedTempFile::new().expect("create temp file");
+    std::fs::write(ca_file.path(), &certificate.ca_pem).expect("write file");
     let port = node.public().rsplit_once(':').expect("a port").1;
     for transports in ["websocket", "polling", "polling,websocket"] {
         Script::node("session.mjs")
@@ -44,7 +44,7 @@ async fn javascript_client_connects_over_tls() {
             .with_session(&node, &session)
             .env(
                 "NODE_EXTRA_CA_CERTS",
-                ca_file.path().to_str().expect("a path in UTF-8"),
+                ca_file.path().to_str().expect("UTF-8 path"),
             )
             .run()
             .await;
@@ -123,7 +123,7 @@ async fn certificate_outside_validity_period_degrades_health() {
         let node = node(&certificate).await;
         let health = node.get("/health").await;
         assert_eq!(health["status"], expected, "from {from} to {until}");
-        let warned = node.log().contains("no certificate that is valid now");
+        let warned = node.log().contains("no currently valid certificate");
         assert_eq!(warned, expected == "degraded", "{}", node.log());
         let detailed = node.health().await;
         let cert_health = &detailed["certificate"];

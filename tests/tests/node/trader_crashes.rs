@@ -61,7 +61,7 @@ async fn run_with_crashes(orders: usize, crash_every: usize) {
         .await
         .parse()
         .expect("a number");
-    assert!(recovered > 0, "it was offline, and missed nothing");
+    assert!(recovered > 0, "the browser never recovered a connection");
     assert_eq!(count_filled_orders(&exchange).await, orders);
 }
 
@@ -92,12 +92,12 @@ async fn expect_each_fill_once(browser: &mut RunningScript, orders: usize) {
     let (mut filled, mut trades) = (BTreeMap::<String, f64>::new(), BTreeSet::new());
     while filled.values().sum::<f64>() < SHARES_PER_ORDER * orders as f64 {
         let trade: Value =
-            serde_json::from_str(&browser.wait_for_line("trade").await).expect("it is JSON");
-        let id = |name: &str| trade[name].as_str().expect("it has ids").to_owned();
-        assert!(trades.insert(id("tradeId")), "told twice: {trade}");
+            serde_json::from_str(&browser.wait_for_line("trade").await).expect("valid JSON");
+        let id = |name: &str| trade[name].as_str().expect("trade has ids").to_owned();
+        assert!(trades.insert(id("tradeId")), "duplicate trade: {trade}");
         let sum = filled.entry(id("orderId")).or_default();
-        *sum += trade["quantity"].as_f64().expect("it has a quantity");
-        assert_eq!(trade["filled"], *sum, "neither a gap nor an overlap");
+        *sum += trade["quantity"].as_f64().expect("trade has a quantity");
+        assert_eq!(trade["filled"], *sum, "fills must have no gap or overlap");
     }
     assert_eq!(filled.len(), orders);
 }
@@ -108,7 +108,7 @@ async fn count_filled_orders(exchange: &Exchange) -> usize {
     loop {
         let path = format!("/v2/orders?status=all&limit=500{until}");
         let orders = exchange.get(&path).await;
-        let orders = orders.as_array().expect("a list");
+        let orders = orders.as_array().expect("JSON array");
         let Some(last) = orders.last() else {
             return count;
         };

@@ -53,8 +53,8 @@ pub(crate) async fn expect_fills(ann: &mut SioClient, order: &str, quantity: f64
     while sum < quantity {
         let trade = expect_trade_event(ann, "trade:executed").await;
         assert_eq!(trade["orderId"], order, "{trade}");
-        sum += trade["quantity"].as_f64().expect("it has a quantity");
-        assert_eq!(trade["filled"], sum, "neither a gap nor an overlap");
+        sum += trade["quantity"].as_f64().expect("trade has a quantity");
+        assert_eq!(trade["filled"], sum, "fills must have no gap or overlap");
     }
 }
 
@@ -168,11 +168,14 @@ async fn order_can_be_replaced() {
     trader.run_ok(change);
     expect_fills(&mut ann, "one", 5.0).await;
     let (accepted, output) = trader.command(change);
-    assert!(!accepted && output.contains("it has ended"), "{output}");
+    assert!(
+        !accepted && output.contains("the order has ended"),
+        "{output}"
+    );
     // Retrying the original request still matches the replaced order.
     trader.order("one", "buy 3 AAPL --limit 90");
     let sent = exchange.get("/v2/orders?status=all&direction=asc").await;
-    let sent = sent.as_array().expect("a list").iter();
+    let sent = sent.as_array().expect("JSON array").iter();
     let sent = sent.map(|order| (order["status"].as_str(), order["qty"].as_str()));
     assert!(sent.eq([(Some("canceled"), Some("3")), (Some("filled"), Some("5"))]));
     assert!(trader.run_ok("why one").contains("  replace "));
@@ -191,12 +194,12 @@ async fn changes_made_in_broker_app_are_reconciled() {
     let order = json!({"symbol": "MSFT", "side": "buy", "type": "limit", "qty": "1", "limit_price": "1",
                        "time_in_force": "day"});
     let other = exchange.request("POST", "/v2/orders", order).await;
-    eventually("it is listed", async || {
+    eventually("the external order is listed", async || {
         let (_, orders) = trader.command("order list --account ann");
-        orders.contains("MSFT limit, at 1: working, made elsewhere")
+        orders.contains("MSFT limit, at 1: working, placed externally")
     })
     .await;
-    let id = other["id"].as_str().expect("it has an id");
+    let id = other["id"].as_str().expect("order has an id");
     assert!(!trader.command(&format!("order cancel {id}")).0);
 
     // Replace a partially filled order at the broker. Each share must be reported once.
@@ -207,9 +210,12 @@ async fn changes_made_in_broker_app_are_reconciled() {
     let is_partially_filled =
         async || broker_order(&exchange, "part").await["status"] == "partially_filled";
     wait_for_state(&trader, "part", "working").await;
-    eventually("it is filled in part", is_partially_filled).await;
+    eventually("the order is partially filled", is_partially_filled).await;
     let found = broker_order(&exchange, "part").await;
-    let path = format!("/v2/orders/{}", found["id"].as_str().expect("it has an id"));
+    let path = format!(
+        "/v2/orders/{}",
+        found["id"].as_str().expect("order has an id")
+    );
     let change = json!({"limit_price": "102"});
     exchange.request("PATCH", &path, change).await;
     expect_fills(&mut ann, "part", 900.0).await;
@@ -220,7 +226,7 @@ async fn changes_made_in_broker_app_are_reconciled() {
     expect_fills(&mut ann, "bare", 2.0).await;
     wait_for_state(&trader, "bare.loss", "working").await;
     let stop = trader.get("orders/bare.loss").await;
-    let id = stop["brokerId"].as_str().expect("it has an id");
+    let id = stop["brokerId"].as_str().expect("order has an id");
     let path = format!("/v2/orders/{id}");
     exchange.request("DELETE", &path, Value::Null).await;
     let failed = expect_trade_event(&mut ann, "trade:failed").await;
@@ -310,7 +316,7 @@ async fn environment_mismatch_blocks_orders() {
     assert!(!trader.command("check").0);
     eventually("orders are refused", async || {
         let (accepted, output) = trader.command("order buy 1 AAPL --account ann");
-        !accepted && output.contains("is on paper, and its environment is \"live\"")
+        !accepted && output.contains("is a paper account, but its environment is \"live\"")
     })
     .await;
     let sent = exchange.get("/v2/orders?status=all").await;
@@ -341,7 +347,7 @@ async fn account_limits_reject_orders() {
         assert!(!accepted && output.contains(reason), "{output}");
     }
     assert!(buy("4 AAPL --limit 95").0);
-    eventually("the one that is allowed is sent", async || {
+    eventually("only the allowed order is sent", async || {
         let sent = exchange.get("/v2/orders?status=all").await;
         sent.as_array().map(Vec::len) == Some(1)
     })
@@ -366,7 +372,11 @@ async fn flatten_sells_once_across_crashes() {
     .await;
     let has_ended = |exit: &Value| exit["state"] == "ended";
     trader
-        .wait_until("that is over", "accounts/ann/flatten", has_ended)
+        .wait_until(
+            "the cancellation has ended",
+            "accounts/ann/flatten",
+            has_ended,
+        )
         .await;
     let params = json!({"id": "all"});
     let response = trader
@@ -383,7 +393,7 @@ async fn flatten_sells_once_across_crashes() {
     trader.kill_and_restart().await;
     trader.run_ok("flatten --account ann");
     let sold = exchange.get("/v2/orders?status=all").await;
-    let sold = sold.as_array().expect("a list").iter();
+    let sold = sold.as_array().expect("JSON array").iter();
     assert_eq!(sold.filter(|order| order["side"] == "sell").count(), 1);
 }
 
@@ -392,7 +402,7 @@ async fn external_trades_are_notified_once_and_recorded() {
     let (_node, exchange, mut trader, mut ann) = setup().await;
     let is_shown = |account: &Value| account["isShown"] == true;
     trader
-        .wait_until("the account is known", "accounts/ann", is_shown)
+        .wait_until("the account is loaded", "accounts/ann", is_shown)
         .await;
     trader.order("here", "buy 3 AAPL");
     expect_fills(&mut ann, "here", 3.0).await;

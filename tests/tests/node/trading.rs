@@ -111,7 +111,7 @@ mod watchlist {
         let symbols = json!(["AAPL", "", "A B", long, "É", 7.5]);
         let ack = watch(&mut alice, symbols).await;
         assert_eq!(ack["joined"], json!(["AAPL"]));
-        let rejected = ack["rejected"].as_array().expect("a list");
+        let rejected = ack["rejected"].as_array().expect("JSON array");
         assert_eq!(rejected.len(), 5, "{ack}");
         assert!(
             rejected.iter().all(|one| one["code"] == "invalid_params"),

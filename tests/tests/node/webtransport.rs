@@ -78,7 +78,7 @@ impl RawQuicClient {
             .keep_alive_interval(Some(Duration::from_millis(300)))
             .build();
         Self {
-            endpoint: Endpoint::client(config).expect("a port is free"),
+            endpoint: Endpoint::client(config).expect("bind to a free port"),
             url: format!("https://localhost:{port}/socket.io/"),
         }
     }
@@ -86,14 +86,16 @@ impl RawQuicClient {
     /// Connects to the main namespace. Returns `None` if the node rejects the connection.
     async fn connect(&self) -> Option<(Connection, SendStream, RecvStream)> {
         let session = self.endpoint.connect(&self.url).await.ok()?;
-        let stream = session.open_bi().await.expect("streams are allowed");
-        let (mut send, mut receive) = stream.await.expect("streams are allowed");
+        let stream = session.open_bi().await.expect("open stream");
+        let (mut send, mut receive) = stream.await.expect("open stream");
         // An Engine.IO open packet, followed by a Socket.IO CONNECT.
-        send.write_all(b"\x010\x0240").await.expect("it is there");
+        send.write_all(b"\x010\x0240")
+            .await
+            .expect("write to stream");
         let mut received = Vec::new();
         while !received.windows(3).any(|part| part == b"40{") {
             let read = receive.read_buf(&mut received).await;
-            assert!(read.expect("it answers") > 0);
+            assert!(read.expect("receive response") > 0);
         }
         Some((session, send, receive))
     }
@@ -111,14 +113,14 @@ async fn client_that_does_not_read_is_closed() {
         .config("engine.ping_timeout", "1s");
     let node = node.start().await;
     let client = RawQuicClient::new(&certificate, &quic).connect().await;
-    let (session, _send, _receive) = client.expect("it is taken in");
+    let (session, _send, _receive) = client.expect("connect");
     for _ in 0..4 {
         let data = "x".repeat(900_000);
         node.emit(json!({"broadcast": true, "event": "flood", "data": data}))
             .await;
     }
     let ended = timeout(TEST_TIMEOUT, session.closed()).await;
-    ended.expect("the node has ended it");
+    ended.expect("node closes the session");
 }
 
 #[tokio::test]
@@ -128,8 +130,12 @@ async fn session_without_handshake_times_out() {
     let node = node.config("engine.upgrade_timeout", "1s").start().await;
     let raw_client = RawQuicClient::new(&certificate, &quic);
     let session = raw_client.endpoint.connect(&raw_client.url).await;
-    let ended = timeout(TEST_TIMEOUT, session.expect("it may ask").closed()).await;
-    ended.expect("the node has ended it");
+    let ended = timeout(
+        TEST_TIMEOUT,
+        session.expect("open WebTransport session").closed(),
+    )
+    .await;
+    ended.expect("node closes the session");
     drop(node);
 }
 
@@ -145,7 +151,10 @@ async fn client_count_is_bounded_by_open_file_limit() {
     let mut clients = Vec::new();
     while let Some(client) = raw_client.connect().await {
         clients.push(client);
-        assert!(clients.len() <= 22, "44 files are there for clients");
+        assert!(
+            clients.len() <= 22,
+            "44 spare file descriptors allow at most 22 clients"
+        );
     }
     assert!(clients.len() >= 20, "{}", clients.len());
     node.emit(json!({"broadcast": true, "event": "news"})).await;
@@ -153,5 +162,5 @@ async fn client_count_is_bounded_by_open_file_limit() {
     let retry_connect = async { while raw_client.connect().await.is_none() {} };
     timeout(TEST_TIMEOUT, retry_connect)
         .await
-        .expect("there is room again");
+        .expect("a new client can connect");
 }

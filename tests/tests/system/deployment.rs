@@ -11,7 +11,7 @@ const DEPLOY_COMMAND: [&str; 5] = [
 ];
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn deploys_environment_and_rolls_back_bad_one() {
     let site = Installation::started();
     let alice = site.session("alice").await;

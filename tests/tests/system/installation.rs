@@ -118,7 +118,7 @@ impl Installation {
     pub(crate) async fn subscribe_to_trades(&self, session: &SessionCreds) -> SioClient {
         let connector = Connector::to(&self.public).auth(session.auth());
         let client = connector.connect().await;
-        let mut client = client.expect("a valid session connects");
+        let mut client = client.expect("failed to connect with a valid session");
         let joined = client.call("subscribe:trades", Value::Null).await;
         assert_eq!(joined["ok"], true, "{joined}");
         client
@@ -134,6 +134,9 @@ impl Installation {
 
 /// Returns a loopback address that is currently unused.
 pub(crate) fn free_address() -> String {
-    let socket = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    socket.local_addr().expect("it is bound").to_string()
+    let socket = TcpListener::bind("127.0.0.1:0").expect("no free port");
+    socket
+        .local_addr()
+        .expect("listener has a local address")
+        .to_string()
 }

@@ -30,7 +30,7 @@ impl Subscriber {
     /// Receives `total` trades in order, reconnecting as often as needed.
     async fn receive_trades(mut self, public: Arc<str>, total: u64) -> Subscriber {
         while self.received < total {
-            let mut client = self.client.take().expect("it is connected");
+            let mut client = self.client.take().expect("client is connected");
             match client.next_event_or_end().await {
                 Some(event) if event.name == "trade:executed" => {
                     assert_eq!(
@@ -69,7 +69,7 @@ impl Subscriber {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn thousand_clients_recover_across_restart() {
     let site = Arc::new(Installation::started());
     let public: Arc<str> = site.public.as_str().into();
@@ -100,7 +100,7 @@ async fn thousand_clients_recover_across_restart() {
     let restarted = Instant::now();
     let machine = site.clone();
     let restart = tokio::task::spawn_blocking(move || machine.systemctl(&["restart", "tidings"]));
-    restart.await.expect("it restarts");
+    restart.await.expect("restart failed");
     let elapsed = restarted.elapsed();
     for n in TRADES_PER_PHASE..2 * TRADES_PER_PHASE {
         for user in &users {
@@ -110,10 +110,10 @@ async fn thousand_clients_recover_across_restart() {
     let mut reconnects = 0;
     let all = async {
         while let Some(result) = receivers.join_next().await {
-            let subscriber = result.expect("each trade once and in order");
+            let subscriber = result.expect("a subscriber missed or repeated a trade");
             assert!(
                 subscriber.reconnects >= 1,
-                "{} was moved",
+                "{} must have reconnected",
                 subscriber.session.user_id
             );
             reconnects += subscriber.reconnects;
@@ -121,9 +121,10 @@ async fn thousand_clients_recover_across_restart() {
     };
     tokio::time::timeout(RECONNECT_TIMEOUT, all)
         .await
-        .expect("all are back in time");
+        .expect("clients did not recover in time");
     println!(
-        "{CLIENT_COUNT} clients: the restart took {elapsed:?}, all had all after {:?}; {reconnects} returns",
+        "{CLIENT_COUNT} clients: restart took {elapsed:?}, all trades delivered after {:?}; \
+         {reconnects} reconnects",
         restarted.elapsed()
     );
 }

@@ -9,7 +9,7 @@ const FIND_LEFTOVERS_COMMAND: &str = "find / -xdev \\( -path /proc -o -path /roo
                       -o -path /var/log -o -path /sys \\) -prune -o -name '*tidings*' -print";
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn package_instructions_yield_running_node() {
     let mut machine = Machine::new();
     let package = machine.copy_package(&machine::package(INITIAL_VERSION));
@@ -59,7 +59,8 @@ async fn package_instructions_yield_running_node() {
         .expect_success();
     assert_eq!(RawHttp::get(&public, "/health").await.status, 200);
     let id = machine.main_pid("tidings");
-    let status = std::fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
+    let status = std::fs::read_to_string(format!("/proc/{id}/status"))
+        .expect("failed to read the process status");
     let uid = status
         .lines()
         .find(|line| line.starts_with("Uid:"))
@@ -69,7 +70,7 @@ async fn package_instructions_yield_running_node() {
     assert_eq!(
         machine.run(&owner).expect_success().trim(),
         uid,
-        "it runs as its own user"
+        "the node must run as its own user"
     );
     assert_ne!(uid, "0");
     // Commands run by root switch to the node's user, so they create no root-owned files.
@@ -90,7 +91,7 @@ async fn package_instructions_yield_running_node() {
 }
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn upgrade_preserves_config_data_and_service_state() {
     let site = Installation::started();
     let alice = site.session("alice").await;
@@ -103,7 +104,11 @@ async fn upgrade_preserves_config_data_and_service_state() {
         .run(&["dpkg", "--install", &package])
         .expect_success();
     assert_eq!(site.state(), "active");
-    assert_ne!(site.machine.main_pid("tidings"), before, "the new one runs");
+    assert_ne!(
+        site.machine.main_pid("tidings"),
+        before,
+        "the service must be restarted"
+    );
     assert_eq!(site.machine.read("/etc/tidings/tidings.toml"), settings);
     site.subscribe_to_trades(&alice).await;
     // A stopped service stays stopped.
@@ -115,7 +120,7 @@ async fn upgrade_preserves_config_data_and_service_state() {
 }
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn upgrade_with_invalid_config_leaves_node_running() {
     let site = Installation::started();
     let before = site.machine.main_pid("tidings");
@@ -145,7 +150,7 @@ async fn upgrade_with_invalid_config_leaves_node_running() {
 }
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn remove_keeps_data_and_purge_deletes_it() {
     let site = Installation::started();
     site.systemctl(&["enable", "tidings"]);
@@ -154,7 +159,7 @@ async fn remove_keeps_data_and_purge_deletes_it() {
         .expect_success();
     assert!(
         tokio::net::TcpStream::connect(&site.public).await.is_err(),
-        "it is stopped"
+        "the service must be stopped"
     );
     assert!(site.machine.path("/etc/tidings/tidings.toml").is_file());
     assert!(site.machine.path("/var/lib/tidings/store").is_dir());

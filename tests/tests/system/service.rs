@@ -9,7 +9,7 @@ use tidings_tests::{RawHttp, Script};
 use crate::installation::{Installation, SERVICE_TIMEOUT};
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn watchdog_restarts_stuck_node_without_losing_events() {
     let site = Installation::new();
     let drop_in = "/etc/systemd/system/tidings.service.d/watchdog.conf";
@@ -45,13 +45,13 @@ async fn watchdog_restarts_stuck_node_without_losing_events() {
     let client = Connector::to(&site.public)
         .auth(alice.auth())
         .recover(&recovery);
-    let mut client = client.connect().await.expect("a valid session connects");
+    let mut client = client.connect().await.expect("failed to reconnect");
     assert!(client.recovered());
     assert_eq!(client.expect("trade:executed").await.args[0]["n"], 1);
 }
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn reload_applies_valid_config_and_reports_invalid() {
     let site = Installation::started();
     let cross_origin_status = async || {
@@ -81,12 +81,12 @@ async fn reload_applies_valid_config_and_reports_invalid() {
     assert_eq!(
         site.machine.main_pid("tidings"),
         id,
-        "it was not started anew"
+        "a reload must not restart the node"
     );
 }
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn systemd_credentials_are_loaded_and_stay_private() {
     let site = Installation::new();
     let key = site
@@ -124,7 +124,7 @@ async fn systemd_credentials_are_loaded_and_stay_private() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn socket_activation_queues_clients_during_restart() {
     let site = Installation::new();
     let drop_in = "/etc/systemd/system/tidings.socket.d/port.conf";
@@ -158,19 +158,19 @@ async fn socket_activation_queues_clients_during_restart() {
     };
     let poller = tokio::spawn(poll_health);
     restart.await;
-    poller.await.expect("each is answered");
+    poller.await.expect("a request failed during the restart");
     assert_eq!(RawHttp::get(low, "/health").await.status, 200);
 }
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn systemctl_stop_drains_clients() {
     let site = Installation::started();
     let alice = site.session("alice").await;
     let mut client = site.subscribe_to_trades(&alice).await;
     site.systemctl(&["stop", "--no-block", "tidings"]);
     let SocketEnd::Closed(frame) = client.wait_for_end().await else {
-        panic!("DISCONNECT would keep the client away for good")
+        panic!("got DISCONNECT, after which clients do not reconnect")
     };
     if let Some((code, reason)) = frame {
         assert_eq!((code, reason.as_str()), (1013, "shutting_down"));
@@ -179,11 +179,11 @@ async fn systemctl_stop_drains_clients() {
     site.machine
         .eventually(&["sh", "-c", stopped], SERVICE_TIMEOUT);
     assert_eq!(site.machine.property("tidings", "Result"), "success");
-    assert!(site.machine.journal().contains("nothing was cut"));
+    assert!(site.machine.journal().contains("drained cleanly"));
 }
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn killed_node_restarts_without_losing_events() {
     let site = Installation::started();
     let alice = site.session("alice").await;
@@ -201,7 +201,7 @@ async fn killed_node_restarts_without_losing_events() {
     let client = Connector::to(&site.public)
         .auth(alice.auth())
         .recover(&recovery);
-    let mut client = client.connect().await.expect("a valid session connects");
+    let mut client = client.connect().await.expect("failed to reconnect");
     assert!(client.recovered());
     assert_eq!(client.expect("trade:executed").await.args[0]["n"], 1);
 }

@@ -10,7 +10,7 @@ use crate::installation::{
 const CONFIG_PATH: &str = "/etc/tidings-trader.toml";
 
 #[tokio::test]
-#[ignore = "long, and needs root: tests/run --long runs it"]
+#[ignore = "slow and needs root; tests/run --long runs it"]
 async fn package_instructions_yield_running_trader() {
     let (site, exchange) = (
         Installation::started(),
@@ -94,16 +94,16 @@ async fn package_instructions_yield_running_trader() {
     assert_eq!(placed["id"], "one", "{placed}");
     let is_working =
         async || request("GET", "orders/one", String::new()).await["state"] == "working";
-    eventually("the broker has it", is_working).await;
+    eventually("the order is working", is_working).await;
     let kill = ["systemctl", "kill", "--signal=KILL", "tidings-trader"];
     site.machine.run(&kill).expect_success();
     let is_active = ["systemctl", "is-active", "tidings-trader"];
     site.machine.eventually(&is_active, SERVICE_TIMEOUT);
-    eventually("the broker has it still", is_working).await;
+    eventually("the order is still working after the restart", is_working).await;
 
     site.machine
         .run(&["dpkg", "--purge", "tidings-trader"])
         .expect_success();
     assert!(!site.machine.path("/var/lib/tidings-trader").exists());
-    assert_eq!(site.state(), "active", "the node runs on");
+    assert_eq!(site.state(), "active", "the node must keep running");
 }

@@ -117,23 +117,25 @@ impl AccountWorker {
                     error
                 }
             },
-            OrderAction::Poll => match self
-                .broker
-                .poll_order(&order, &self.claimed_broker_ids(&order))
-                .await
-            {
-                Err(BrokerError::Ambiguous(ids)) => {
-                    self.log(&format!("which of {} is {id}?", ids.join(", ")));
-                    return self.record_event(&id, OrderEvent::Ambiguous(ids)).await;
+            OrderAction::Poll => {
+                match self
+                    .broker
+                    .poll_order(&order, &self.claimed_broker_ids(&order))
+                    .await
+                {
+                    Err(BrokerError::Ambiguous(ids)) => {
+                        self.log(&format!("order {id} needs manual resolution: it may be any of the broker orders {}", ids.join(", ")));
+                        return self.record_event(&id, OrderEvent::Ambiguous(ids)).await;
+                    }
+                    Ok(report) => return self.record_report(&id, report).await,
+                    Err(duplicate @ BrokerError::DuplicateClientId) => {
+                        let rejected = OrderEvent::Rejected(duplicate.to_string());
+                        drop(self.record(&mut self.book(), &id, rejected));
+                        return self.record_event(&id, OrderEvent::NotPlaced).await;
+                    }
+                    Err(error) => error,
                 }
-                Ok(report) => return self.record_report(&id, report).await,
-                Err(duplicate @ BrokerError::DuplicateClientId) => {
-                    let rejected = OrderEvent::Rejected(duplicate.to_string());
-                    drop(self.record(&mut self.book(), &id, rejected));
-                    return self.record_event(&id, OrderEvent::NotPlaced).await;
-                }
-                Err(error) => error,
-            },
+            }
             OrderAction::PollPredecessor(index) => {
                 let Some(predecessor) = order.as_predecessor(index) else {
                     return Ok(());

@@ -73,9 +73,9 @@ impl AccountWorker {
         let before = std::mem::replace(&mut *lock(&self.restriction), found.clone());
         match found {
             Some(reason) if before.as_ref() != Some(&reason) => {
-                self.log(&format!("the broker restricts it: {reason}"));
+                self.log(&format!("the broker has restricted the account: {reason}"));
             }
-            None if before.is_some() => self.log("the broker no longer restricts it"),
+            None if before.is_some() => self.log("the broker has lifted the restriction"),
             _ => {}
         }
     }

@@ -85,7 +85,8 @@ impl FlattenStore {
         let last = last.unwrap_or_else(|error| {
             let file = path.display();
             log::write(format_args!(
-                "account {account}: {file} cannot be read ({error}): if its positions were being closed, ask for that again"
+                "account {account}: failed to read {file} ({error}); if the account was being \
+                 flattened, start that again"
             ));
             None
         });
@@ -192,7 +193,7 @@ impl AccountWorker {
         futures_util::future::try_join_all(unsent.iter().map(|id| self.cancel(id))).await?;
         let ended = self.update_flatten_job(&job, |stored| {
             stored.ended_at = Some(now_ms());
-            stored.reason = Some("it was called off".into());
+            stored.reason = Some("flattening was aborted".into());
         });
         ended.ok_or(JournalWriteError).map(Some)
     }
@@ -212,7 +213,7 @@ impl AccountWorker {
         if changed != *stored {
             let written = self.flattenings.write(&changed);
             written
-                .map_err(|error| self.log(&format!("the exit cannot be written: {error}")))
+                .map_err(|error| self.log(&format!("failed to persist the flatten job: {error}")))
                 .ok()?;
             stored.clone_from(&changed);
         }
@@ -234,8 +235,8 @@ impl AccountWorker {
         let Some(last) = self.last_flatten_job().filter(FlattenJob::is_unfinished) else {
             return Ok(());
         };
-        let reason = "it was cut off when the account was disconnected or removed; \
-                      positions may be held WITHOUT their stop";
+        let reason = "flattening was interrupted when the account was disconnected or removed; positions \
+             may be held WITHOUT their stop";
         self.log(&format!("flatten: {reason}"));
         self.flattenings.persist(&FlattenJob {
             ended_at: Some(now_ms()),
@@ -265,7 +266,9 @@ impl AccountWorker {
             true => "all orders are being canceled",
             false => "all positions are being closed",
         };
-        Some(format!("{what}: new orders are taken once that is over"))
+        Some(format!(
+            "{what}: new orders are rejected until that has finished"
+        ))
     }
 
     /// Runs flatten jobs as they are requested. Never returns.
@@ -313,9 +316,7 @@ impl AccountWorker {
             StepStatus::Working(reason) => job.reason = Some(reason),
             StepStatus::Ended(left) => {
                 let text = left.as_deref().unwrap_or("nothing is left");
-                self.log(&format!(
-                    "its orders are canceled, its positions closed: {text}"
-                ));
+                self.log(&format!("flattening finished: {text}"));
                 (job.ended_at, job.reason) = (Some(now_ms()), left);
                 job.stops.clear();
             }

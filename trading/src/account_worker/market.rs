@@ -69,9 +69,8 @@ impl AccountWorker {
             return closed();
         }
         let has_duplicate = self.book().has_unresolved_duplicate(order);
-        let duplicate = || "it is not known yet what became of an order like it".to_owned();
-        let throttled =
-            || "its turn comes: the broker takes only so many requests a minute".to_owned();
+        let duplicate = || "waiting for the outcome of an identical order".to_owned();
+        let throttled = || "waiting for the broker's rate limit".to_owned();
         let is_delayed = now_ms().saturating_sub(order.created_at) > QUEUE_GRACE_MS;
         let blocker = self
             .send_blocker()

@@ -79,7 +79,7 @@ impl AccountWorker {
                         id: format!("trouble:{since}"),
                         kind: "trouble",
                         order: None,
-                        text: format!("your account at the broker is out of reach: {description}"),
+                        text: format!("your broker account is unreachable: {description}"),
                         at: now,
                     });
                 }

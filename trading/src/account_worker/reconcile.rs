@@ -41,23 +41,23 @@ impl AccountWorker {
             .flatten();
         let status = match (funds.is_live, is_live) {
             _ if other.is_some() => AccountStatus::Mismatch(format!(
-                "the orders of {} were at the broker's account {}, and its key is for {}: give the new account a \
-                 name of its own",
+                "the orders of {} belong to broker account {}, but its key is for {}: add the new \
+                 account under a different name",
                 self.name,
                 other.unwrap_or_default(),
                 funds.account_number
             )),
             _ if mismatched_number.is_some() => AccountStatus::Mismatch(format!(
-                "its number is {}, and its key is for account {}",
+                "its configured number is {}, but its key is for account {}",
                 configured.map_or("", String::as_str),
                 funds.account_number
             )),
             (true, false) => AccountStatus::Mismatch(format!(
-                "account {} is about real money: nothing is sent unless its environment is \"live\"",
+                "account {} uses real money: no orders are sent unless its environment is \"live\"",
                 funds.account_number
             )),
             (false, true) => AccountStatus::Mismatch(format!(
-                "account {} is on paper, and its environment is \"live\"",
+                "account {} is a paper account, but its environment is \"live\"",
                 funds.account_number
             )),
             _ => AccountStatus::Confirmed,

@@ -86,7 +86,7 @@ impl Api {
         // If the send fails, `reply` is dropped and the error is reported below.
         let _ = self.account_commands.send(command).await;
         response.await.unwrap_or_else(|_| {
-            let message = "this program is stopping".to_owned();
+            let message = "the trader is shutting down".to_owned();
             Err((StatusCode::SERVICE_UNAVAILABLE, "stopping", message))
         })
     }

@@ -110,7 +110,9 @@ impl Api {
     pub(super) fn halt(&self, is_halted: bool, request: &HttpRequest) -> ApiResult {
         let HaltRequest { account, cancel } = parse_body(request)?;
         if cancel && !is_halted {
-            return Err(bad_request("a resume cancels nothing".into()));
+            return Err(bad_request(
+                "cancel is only valid with halt, not with resume".into(),
+            ));
         }
         let (scope, workers) = match &account {
             Some(name) => (HaltScope::Account, vec![self.worker(name)?]),
@@ -148,5 +150,5 @@ impl Api {
 }
 
 fn no_flatten() -> ApiError {
-    not_found("exit of this account: POST begins one")
+    not_found("flatten job for this account: POST starts one")
 }

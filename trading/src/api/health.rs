@@ -109,9 +109,9 @@ impl Api {
                 order: None,
                 text: match has_expired {
                     false => {
-                        format!("your login at the broker ends at {when}: log in again before")
+                        format!("your broker login expires at {when}: log in again before then")
                     }
-                    true => "your login at the broker has ended: log in again".into(),
+                    true => "your broker login has ended: log in again".into(),
                 },
                 at: now,
             });

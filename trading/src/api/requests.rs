@@ -121,7 +121,7 @@ pub(super) struct LoginCallback {
 
 impl LoginCallback {
     pub(super) fn code(&self) -> Result<&str, &str> {
-        let reason = self.error.as_deref().unwrap_or("it gives no code");
+        let reason = self.error.as_deref().unwrap_or("no authorization code");
         self.code.as_deref().ok_or(reason)
     }
 }
@@ -148,11 +148,11 @@ impl NewOrderBody {
         let (Some(profit), Some(loss)) = (&self.take_profit, &self.stop_loss) else {
             return match (&self.take_profit, &self.stop_loss) {
                 (None, None) => Ok(None),
-                _ => Err("takeProfit and stopLoss go together".into()),
+                _ => Err("takeProfit and stopLoss must be given together".into()),
             };
         };
         if profit.stop_price.is_some() {
-            return Err("takeProfit has no stopPrice: it is a limit".into());
+            return Err("takeProfit has no stopPrice: it is a limit order".into());
         }
         let profit = PriceField::new("takeProfit.limitPrice", profit.limit_price);
         let stop = PriceField::new("stopLoss.stopPrice", loss.stop_price);
@@ -169,18 +169,23 @@ impl NewOrderBody {
         };
         let OrderType::Limit { limit } = kind else {
             return Err(format!(
-                "a {} order has no orStop: a limit order has",
+                "a {} order has no orStop: only a limit order can have one",
                 kind.name()
             ));
         };
         if self.take_profit.is_some() || self.stop_loss.is_some() {
             return Err(
-                "orStop closes what is held, takeProfit and stopLoss what is still to be opened"
+                "orStop cannot be combined with takeProfit or stopLoss: it closes an existing \
+                 position, and they close a new one"
                     .into(),
             );
         }
         if self.close_only == Some(false) {
-            return Err("an order with orStop only closes what is held".into());
+            return Err(
+                "orStop cannot be combined with closeOnly: false, because it only closes a \
+                 position"
+                    .into(),
+            );
         }
         let profit = PriceField::new("limitPrice", Some(JsonDecimal(limit)));
         let stop = PriceField::new("orStop.stopPrice", exit.stop_price);

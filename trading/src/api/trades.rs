@@ -43,7 +43,7 @@ async fn statement_response(
     let is_csv = match format.as_deref() {
         None | Some("json") => false,
         Some("csv") => true,
-        Some(_) => return Err(bad_request("format is json or csv".into())),
+        Some(_) => return Err(bad_request("format must be json or csv".into())),
     };
     worker.refresh_positions().await;
     let statement = tokio::task::spawn_blocking(move || worker.statement()).await;

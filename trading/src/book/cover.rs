@@ -77,7 +77,8 @@ impl OrderBook {
         };
         let held = max_held.max(Decimal::ZERO).normalize();
         let reason = format!(
-            "it would open a position: {held} {symbol} are held{suffix}. Say closeOnly: false if that is wanted"
+            "the order would open a position: {held} {symbol} are held{suffix}. Set closeOnly: \
+             false to allow that"
         );
         let order = self.orders.get_mut(id)?;
         order.record_cover_check((!is_covered).then(|| reason.clone()), now);

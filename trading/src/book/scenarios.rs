@@ -164,7 +164,7 @@ impl Simulation {
         };
         assert!(
             self.has_client_ids || !self.broker.contains_key(name),
-            "{name} is there twice"
+            "{name} was placed twice"
         );
         // The broker ignores a duplicate client id.
         self.broker.entry(name.to_owned()).or_insert(new);
@@ -173,7 +173,7 @@ impl Simulation {
     fn send(&mut self, id: &str) {
         let order = self.book.order(id).unwrap();
         assert!(!order.cancel_requested && self.now <= order.request.valid_until);
-        assert!(self.book.may_send, "it is halted");
+        assert!(self.book.may_send, "order sent while halted");
         let name = order.client_id();
         let quantity = order.quantity().try_into().unwrap();
         let unknown =
@@ -181,7 +181,7 @@ impl Simulation {
         let is_first = !self.journal.iter().any(unknown);
         assert!(
             !is_first || self.book.unreconciled.is_empty(),
-            "first the others"
+            "order sent before reconciliation finished"
         );
         self.record(id, OrderEvent::Sending);
         if self.roll_fault(8) {
@@ -287,7 +287,10 @@ impl Simulation {
         let name = self.book.order(id).unwrap().client_id();
         let waits = if self.roll_fault(4) { 200_000 } else { 1 };
         let at = self.now + self.chance.u64(0..waits);
-        let broker_order = self.broker.get_mut(&name).expect("it was seen there");
+        let broker_order = self
+            .broker
+            .get_mut(&name)
+            .expect("a canceled order was seen at the broker");
         if broker_order.status == BrokerStatus::Open {
             broker_order.cancels_at.get_or_insert(at);
         }
@@ -437,7 +440,10 @@ impl Simulation {
             .filter(|notification| notification.order == id)
         {
             match known.get(&notification.id) {
-                Some(before) => assert_eq!(*before, notification, "a repeat says the same"),
+                Some(before) => assert_eq!(
+                    *before, notification,
+                    "a repeated notification must be identical"
+                ),
                 None => {
                     known.insert(notification.id.clone(), notification);
                     if let NotificationKind::Filled(traded) = notification.kind {
@@ -490,14 +496,14 @@ impl Simulation {
             });
             let was_filled_late = self.filled_after_cancel.contains(id);
             let is_right = was_filled_late || Some(order.filled) <= requested.max();
-            assert!(is_right, "too many: {order:?}");
+            assert!(is_right, "overfilled: {order:?}");
             // The order may have been canceled for a replacement that missed its deadline.
             let is_over = |broker_order: &BrokerOrder| {
                 broker_order.status == BrokerStatus::Canceled && !order.cancel_requested
             };
             assert!(
                 broker_order.is_none_or(is_over) || !failure_notified,
-                "no false failure: {order:?}"
+                "falsely reported as failed: {order:?}"
             );
             match (
                 order.state,
@@ -574,7 +580,11 @@ fn run_scenarios(has_client_ids: bool) {
             *states.entry(format!("{:?}", order.state)).or_insert(0) += 1;
         }
     }
-    assert_eq!(states.len(), 5, "each end is reached: {states:?}");
+    assert_eq!(
+        states.len(),
+        5,
+        "every final state must be reached: {states:?}"
+    );
     assert!(replaced > 100, "{replaced}");
 }
 
@@ -654,7 +664,7 @@ fn unsent_order_expires_and_missing_order_becomes_not_placed() {
     );
     sim.poll("1");
     let state = |sim: &Simulation| sim.book.order("1").unwrap().state;
-    assert_eq!(state(&sim), OrderState::Working, "it may come back");
+    assert_eq!(state(&sim), OrderState::Working, "the order may reappear");
     // The order reappears, which resets the timeout.
     sim.broker
         .insert("1".into(), BrokerOrder::new(0, BrokerStatus::Open));
@@ -668,7 +678,7 @@ fn unsent_order_expires_and_missing_order_becomes_not_placed() {
     assert_eq!(state(&sim), OrderState::NotPlaced);
     sim.broker.insert("1".into(), broker_order);
     sim.poll("1");
-    assert_eq!(state(&sim), OrderState::Working, "it is back");
+    assert_eq!(state(&sim), OrderState::Working, "the order has reappeared");
 }
 
 #[test]

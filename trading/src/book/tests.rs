@@ -148,7 +148,7 @@ fn next_action(fixture: &mut Fixture) -> (String, OrderAction) {
                 return (id, step);
             }
             NextAction::WaitUntil(at) => fixture.now = at,
-            NextAction::Idle => panic!("nothing is to be done: {:?}", fixture.book),
+            NextAction::Idle => panic!("no action is scheduled: {:?}", fixture.book),
         }
     }
 }
@@ -204,7 +204,7 @@ fn fill_correction_is_notified_once_confirmed() {
         fixture.poll("1", corrected.clone());
         fixture.now += MAX_IN_FLIGHT_MS / 2;
         fixture.poll("1", corrected.clone());
-        assert_eq!(fixture.notified.len(), count, "it may be an old answer");
+        assert_eq!(fixture.notified.len(), count, "the report may be stale");
         fixture.now += MAX_IN_FLIGHT_MS / 2;
         fixture.poll("1", corrected);
         assert_eq!(fixture.notified.len(), count + 1);
@@ -289,7 +289,7 @@ fn lost_stop_is_notified_once() {
     fixture.poll("1.loss", report("l", 0, 8, BrokerStatus::Canceled));
     assert!(warn(&fixture));
     fixture.now += RECENT_WINDOW_MS + 1;
-    assert!(!warn(&fixture), "it is no news any more");
+    assert!(!warn(&fixture), "the lost stop is no longer recent");
 
     // The user canceled the stop on purpose.
     let mut fixture = bought();

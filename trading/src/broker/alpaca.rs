@@ -233,7 +233,9 @@ impl Broker for Alpaca {
     /// filled order is replaced by one for the full quantity, so only unfilled orders are modified.
     async fn modify_order(&self, order: &Order, kind: OrderType) -> Result<(), BrokerError> {
         let Some(last_report) = &order.last_report else {
-            return Err(BrokerError::Rejected("the order is not known yet".into()));
+            return Err(BrokerError::Rejected(
+                "the broker has not confirmed the order yet".into(),
+            ));
         };
         let mut body = json!({});
         for (name, value) in [("limit_price", kind.limit()), ("stop_price", kind.stop())] {
@@ -246,7 +248,7 @@ impl Broker for Alpaca {
         match next["id"].as_str() {
             Some(id) if id != last_report.id => Ok(()),
             _ => Err(BrokerError::Rejected(
-                "the broker has not replaced it".into(),
+                "the broker did not replace the order".into(),
             )),
         }
     }
@@ -334,7 +336,11 @@ impl Broker for Alpaca {
     async fn positions(&self) -> Result<Vec<Position>, BrokerError> {
         self.ready().await;
         let positions = self.request(Method::GET, "/v2/positions", None).await?;
-        let missing = || BrokerError::Indeterminate("the answer is no list of positions".into());
+        let missing = || {
+            BrokerError::Indeterminate(
+                "invalid broker response: expected a list of positions".into(),
+            )
+        };
         let positions = positions.as_array().ok_or_else(missing)?;
         Ok(positions.iter().map(parse_position).collect())
     }
@@ -344,8 +350,11 @@ impl Broker for Alpaca {
         let account = self.request(Method::GET, "/v2/account", None).await?;
         let positions = self.positions().await?;
         let number = account["account_number"].as_str();
-        let missing =
-            || BrokerError::Indeterminate("the answer is no account: is `url` right?".into());
+        let missing = || {
+            BrokerError::Indeterminate(
+                "invalid broker response: expected an account; check `url`".into(),
+            )
+        };
         let number = number.ok_or_else(missing)?;
         let total_value = decimal_or_zero(&account["equity"]);
         let equities =

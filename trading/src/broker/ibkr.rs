@@ -206,7 +206,7 @@ impl Ibkr {
         let rows = |found: Value| match found {
             Value::Array(rows) => Ok(rows),
             _ => Err(BrokerError::Indeterminate(
-                "the broker does not say what is held".into(),
+                "invalid broker response: expected a list of positions".into(),
             )),
         };
         let path = format!("/portfolio2/{account}/positions");
@@ -235,7 +235,7 @@ impl Ibkr {
             }
         }
         Err(BrokerError::Indeterminate(
-            "the broker lists positions on and on".into(),
+            "the broker returned too many pages of positions".into(),
         ))
     }
 }
@@ -277,7 +277,8 @@ impl Broker for Ibkr {
             .last_report
             .as_ref()
             .filter(|report| is_order_id(&report.id));
-        let missing = || BrokerError::Indeterminate("the order is not known yet".into());
+        let missing =
+            || BrokerError::Indeterminate("the broker has not confirmed the order yet".into());
         let id = &report.ok_or_else(missing)?.id;
         let account = &self.account().await?.0;
         let contract = self.contract_id(&order.request.symbol).await?;

@@ -22,7 +22,7 @@ impl RequestLimiter {
     pub(super) fn new(max_requests: NonZeroU32, window: Duration) -> Self {
         let burst = NonZeroU32::new(max_requests.get() / BURST_DIVISOR).unwrap_or(NonZeroU32::MIN);
         let spread = (max_requests.get() - burst.get()).max(1);
-        let quota = Quota::with_period(window / spread).expect("it is above 0");
+        let quota = Quota::with_period(window / spread).expect("the period is not zero");
         let limiter = RateLimiter::direct(quota.allow_burst(burst));
         // Start with the burst used up, since a previous process may have just used it.
         let _ = limiter.check_n(burst);

@@ -103,14 +103,14 @@ pub(super) async fn account(command: AccountCommand) -> Result<(), CliError> {
             let accounts = accounts.as_array().map(Vec::as_slice).unwrap_or_default();
             accounts.iter().for_each(print_account);
             if accounts.is_empty() {
-                outln!("there is no account: `tidings-trader account add` adds one");
+                outln!("no accounts; add one with `tidings-trader account add`");
             }
         }
         AccountCommand::Add(options) => add(*options).await?,
         AccountCommand::Rekey { account, key } => {
             let fields = without_nulls(key.fields()?);
             if fields == json!({}) {
-                let message = "give the new key: --key with --secret-file";
+                let message = "specify the new key with --key and --secret-file";
                 return Err(CliError(EX_USAGE, message.into()));
             }
             print_account(&account.request(Method::PATCH, "", Some(fields)).await?);
@@ -216,11 +216,11 @@ fn print_account(account: &Value) {
 fn print_open_orders(response: &Value) {
     for id in response["canceledOrders"].as_array().into_iter().flatten() {
         outln!(
-            "canceled, as it was not sent: {}",
+            "canceled before it was sent: {}",
             id.as_str().unwrap_or_default()
         );
     }
     for order in response["openOrders"].as_array().into_iter().flatten() {
-        outln!("stays at the broker: {}", format_order(order));
+        outln!("still open at the broker: {}", format_order(order));
     }
 }

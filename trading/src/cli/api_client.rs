@@ -176,7 +176,7 @@ pub(super) async fn order(order: OrderCommand) -> Result<(), CliError> {
                 .iter()
                 .for_each(|order| outln!("{}", format_order(order)));
             if orders.is_empty() && !all {
-                outln!("no order is open; --all shows those that have ended");
+                outln!("no open orders; use --all to include finished ones");
             }
             Ok(())
         }
@@ -250,7 +250,7 @@ pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> 
         "Log in here:\n\n  {}\n",
         started["url"].as_str().unwrap_or_default()
     );
-    outln!("Then paste the address at which you end, also if that page cannot be reached:");
+    outln!("Then paste the URL that you are redirected to, even if that page fails to load:");
     let mut line = String::new();
     std::io::stdin()
         .read_line(&mut line)
@@ -262,7 +262,7 @@ pub(super) async fn login(config: &Path, account: &str) -> Result<(), CliError> 
     let parts = form_urlencoded::parse(query.as_bytes()).into_owned();
     let parts: BTreeMap<String, String> = parts.collect();
     let Some(state) = parts.get("state") else {
-        let message = "that is not where the browser has ended: that address has `state=` in it";
+        let message = "that is not the redirect URL: it must contain `state=`";
         return Err(message.to_owned().into());
     };
     let callback = json!({
@@ -310,12 +310,12 @@ pub(super) async fn reload(config: &Path) -> Result<(), CliError> {
         keys.join(", ")
     };
     match list("applied") {
-        none if none.is_empty() => outln!("nothing has changed that could be taken over"),
-        keys => outln!("taken over: {keys}"),
+        none if none.is_empty() => outln!("no reloadable setting has changed"),
+        keys => outln!("applied: {keys}"),
     }
     match list("restart") {
         none if none.is_empty() => {}
-        keys => outln!("changed, and in need of a restart: {keys}"),
+        keys => outln!("changed, but requires a restart: {keys}"),
     }
     Ok(())
 }
@@ -356,7 +356,7 @@ pub(super) fn format_order(order: &Value) -> String {
             format!("{state}, to be canceled")
         }
         state if order["replaceWanted"] == true => format!("{state}, to be replaced"),
-        state if order["elsewhere"] == true => format!("{state}, made elsewhere"),
+        state if order["elsewhere"] == true => format!("{state}, placed externally"),
         state => state.replace('_', " "),
     };
     order_line += &format!(": {state}, {} filled", text("filled"));
@@ -418,7 +418,7 @@ pub(super) async fn download(
 }
 
 fn connect_error(listen: SocketAddr, error: &TransportError) -> String {
-    format!("nobody answers at {listen}: {error}. Does `tidings-trader serve` run?")
+    format!("cannot reach the trader at {listen}: {error}. Is `tidings-trader serve` running?")
 }
 
 fn api_error(body: &[u8]) -> CliError {

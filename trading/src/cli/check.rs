@@ -70,13 +70,13 @@ pub(super) async fn check(config: &Path) -> Result<(), CliError> {
     let halted: Vec<&str> = halted.filter_map(|it| it["name"].as_str()).collect();
     if !halted.is_empty() {
         let names = halted.join(", ");
-        outln!("halted: nothing new is sent until `tidings-trader resume` for {names}");
+        outln!("halted: no new orders are sent for {names} until `tidings-trader resume`");
     }
     match is_ok {
         true => Ok(()),
         false => Err(CliError(
             1,
-            "orders cannot be carried out, or nobody would be told".into(),
+            "check failed: orders cannot be executed, or users cannot be notified".into(),
         )),
     }
 }
@@ -103,14 +103,14 @@ async fn check_with_broker(broker: &dyn Broker, account: &Account) -> Result<Str
         .map_err(|error| error.to_string())?;
     let configured = account.environment.name();
     let other = match (funds.is_live, account.environment == Environment::Live) {
-        (true, false) => Some("about real money"),
-        (false, true) => Some("on paper"),
+        (true, false) => Some("a live account"),
+        (false, true) => Some("a paper account"),
         _ => None,
     };
     if let Some(other) = other {
         let number = &funds.account_number;
         return Err(format!(
-            "{number} is {other}, and its environment is {configured:?}"
+            "{number} is {other}, but its environment is {configured:?}"
         ));
     }
     // Not all brokers report restrictions.
@@ -125,7 +125,7 @@ async fn check_with_broker(broker: &dyn Broker, account: &Account) -> Result<Str
 }
 
 fn restriction_message(number: &str, reason: &str) -> String {
-    format!("{number} is restricted, says the broker: {reason}")
+    format!("{number} is restricted by the broker: {reason}")
 }
 
 /// Checks an account's status as reported by the running trader.
@@ -134,13 +134,13 @@ fn check_trader_status(account: &Value) -> Result<String, String> {
     let number = text("number").unwrap_or_default();
     match (text("state"), text("restriction")) {
         (Some("ok" | "halted"), Some(reason)) => Err(restriction_message(number, reason)),
-        (Some(state @ ("ok" | "halted")), None) => {
-            Ok(format!("{number}, {state}, says the executor"))
-        }
+        (Some(state @ ("ok" | "halted")), None) => Ok(format!(
+            "{number}, {state} (reported by the running trader)"
+        )),
         _ => {
             let reason = account["reason"].as_str();
             Err(reason
-                .unwrap_or("the broker has not answered yet")
+                .unwrap_or("the broker has not responded yet")
                 .to_owned())
         }
     }
@@ -160,7 +160,7 @@ async fn check_gateway(client: &HttpClient, gateway: &Gateway) -> Result<(), Str
             // Show only the host, since the rest of the URL may be secret.
             let uri: Option<Uri> = gateway.url.parse().ok();
             let host = uri.as_ref().and_then(Uri::host).unwrap_or("it");
-            Err(format!("{host} answers {}", response.status))
+            Err(format!("{host} responded with {}", response.status))
         }
     }
 }

@@ -75,7 +75,8 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
     let (broker, oauth_account) = build_broker(&HttpClient::new(), account, found, data, key);
     if oauth_account.is_some() {
         return Err(
-            "a second program would end the user's login: drill with a key at Alpaca, or at Interactive Brokers"
+            "a second trader would invalidate this account's OAuth login: use an Alpaca account \
+             with a key, or Interactive Brokers"
                 .to_owned()
                 .into(),
         );
@@ -86,12 +87,12 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
         .map_err(|error| error.to_string())?;
     if funds.is_live {
         return Err(format!(
-            "{} is about real money: nothing is drilled there",
+            "{} is a live account: drills run only on paper or simulated accounts",
             funds.account_number
         )
         .into());
     }
-    outln!("✓ {} is on paper, or play money", funds.account_number);
+    outln!("✓ {} is a paper or simulated account", funds.account_number);
     let held =
         |funds: &AccountSnapshot| crate::broker::held_quantity(&funds.positions, symbol, None);
     let before = held(&funds);
@@ -106,7 +107,7 @@ pub(super) async fn drill(config: &Path, account: &str, symbol: &str) -> Result<
         match held(&funds) - before {
             found if found == expected => Ok(()),
             found => Err(format!(
-                "✗ the account holds {found} more than before, not {expected}"
+                "✗ the position changed by {found} shares, expected {expected}"
             )),
         }
     };
@@ -128,7 +129,7 @@ async fn run_round_trip(
     let text = tidings_base::text_file::read(config).map_err(|error| error.to_string())?;
     let mut table: toml::Table = text
         .parse()
-        .map_err(|_| "the settings cannot be read".to_owned())?;
+        .map_err(|_| "failed to parse the settings".to_owned())?;
     let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
     let free = free.map_err(|error| error.to_string())?;
     table.insert("listen".into(), free.to_string().into());
@@ -150,7 +151,7 @@ async fn run_round_trip(
             tokio::time::sleep(Duration::from_millis(fastrand::u64(0..60))).await;
             trader.kill_and_restart().await?;
         }
-        outln!("✓ {side}: the executor was killed {KILLS_PER_ORDER} times in the middle of it");
+        outln!("✓ {side}: the trader was killed {KILLS_PER_ORDER} times during the order");
         let started_at = Instant::now();
         loop {
             let order = trader
@@ -159,7 +160,10 @@ async fn run_round_trip(
             match order["state"].as_str() {
                 Some("filled") if order["filled"] == 1.0 => break,
                 Some(state) if started_at.elapsed() > STEP_TIMEOUT => {
-                    return Err(format!("✗ {side}: it is {state}: see `why`").into());
+                    return Err(format!(
+                        "✗ {side}: the order is still {state}; see `tidings-trader why`"
+                    )
+                    .into());
                 }
                 _ => tokio::time::sleep(Duration::from_millis(100)).await,
             }

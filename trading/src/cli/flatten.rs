@@ -68,8 +68,8 @@ pub(super) async fn flatten(options: FlattenArgs) -> Result<(), CliError> {
         _ => {
             let account = &options.account;
             let reason = format!(
-                "it is not over, and goes on: ask again with the same command, or end it with `tidings-trader flatten \
-                 --account {account} --stop`"
+                "flattening is still in progress: run the same command to check again, or abort \
+                 it with `tidings-trader flatten --account {account} --stop`"
             );
             Err(reason.into())
         }
@@ -83,9 +83,9 @@ fn format_status(status: &Value) -> String {
     };
     match (status["state"].as_str(), status["reason"].as_str()) {
         (Some("ended"), None) => what.to_owned(),
-        (Some("ended"), Some(left)) => format!("over: {left}"),
-        (_, Some(waits)) => format!("under way: {waits}"),
-        _ => "under way".to_owned(),
+        (Some("ended"), Some(left)) => format!("ended: {left}"),
+        (_, Some(waits)) => format!("in progress: {waits}"),
+        _ => "in progress".to_owned(),
     }
 }
 
@@ -99,12 +99,16 @@ pub(super) async fn halt(
     body["cancel"] = json!(cancel);
     api_request(config, Method::POST, "halt", Some(body)).await?;
     outln!(
-        "nothing new is sent until `tidings-trader resume{option}`; orders that wait longer than they may have failed"
+        "no new orders are sent until `tidings-trader resume{option}`; queued orders fail when \
+         their deadline passes"
     );
     match cancel {
-        true => outln!("all open orders are being canceled; positions stay"),
+        true => outln!("all open orders are being canceled; positions stay open"),
         false => {
-            outln!("orders at the broker stay: `tidings-trader halt{option} --cancel` ends them")
+            outln!(
+                "orders at the broker stay open; `tidings-trader halt{option} --cancel` cancels \
+                 them"
+            )
         }
     }
     outln!("`tidings-trader flatten --account NAME` closes positions, also while halted");
@@ -120,7 +124,7 @@ pub(super) async fn resume(config: &Path, account: Option<String>) -> Result<(),
         Some(account_selector(account).0),
     )
     .await?;
-    outln!("new orders are sent");
+    outln!("resumed: new orders are sent");
     let halted = response["haltedAccounts"].as_array().into_iter().flatten();
     for name in halted.filter_map(Value::as_str) {
         outln!("{name} stays halted until `tidings-trader resume --account {name}`");

@@ -63,7 +63,7 @@ async fn run_doctor(given: &[(&str, &String)]) -> Result<Value, String> {
         .await
         .map_err(|error| error.to_string())?;
     serde_json::from_slice(&output.stdout)
-        .map_err(|_| format!("`{NODE_PROGRAM} doctor` says nothing"))
+        .map_err(|_| format!("`{NODE_PROGRAM} doctor` printed no valid report"))
 }
 
 /// Extracts the finding for `about`. A subject without a finding passes, unless the settings are
@@ -77,8 +77,8 @@ fn parse_finding(report: &Value, about: &str) -> (Option<bool>, String) {
             let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
             (Some(found["mark"] != "problem"), text)
         }
-        (None, None) => (Some(true), "the node takes it".into()),
-        (None, Some(_)) => (None, "the settings are wrong".into()),
+        (None, None) => (Some(true), "accepted by the node".into()),
+        (None, Some(_)) => (None, "the settings are invalid".into()),
     }
 }
 

@@ -16,9 +16,11 @@ pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), CliError> {
         .filter(|account| account["user"] == user)
         .collect();
     if user_accounts.is_empty() {
-        return Err(
-            format!("{user} has no account: `tidings-trader account add` or [accounts.{user}] in the settings makes one").into(),
-        );
+        return Err(format!(
+            "{user} has no account: add one with `tidings-trader account add`, or as \
+                 [accounts.{user}] in the settings"
+        )
+        .into());
     }
     let health = api_request(config, Method::GET, "health", None).await?;
     let mut is_done = true;
@@ -37,20 +39,20 @@ pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), CliError> {
         );
         let reason = account["reason"]
             .as_str()
-            .unwrap_or("the broker has not answered yet");
+            .unwrap_or("the broker has not responded yet");
         let is_connected = ["ok", "halted"]
             .iter()
             .any(|state| account["state"] == *state);
         step(is_connected, "connected to the broker", reason);
         let order = format!("tidings-trader order buy 1 AAPL --account {name}");
         step(account["hasTraded"] == true, "first trade", &order);
-        let wait = "it comes within a minute, if the node takes it";
-        step(account["isShown"] == true, "portfolio in step", wait);
+        let wait = "it is sent within a minute, if the node accepts it";
+        step(account["isShown"] == true, "portfolio in sync", wait);
     }
     let discord = &health["discord"];
     let last_error = discord["trouble"]
         .as_str()
-        .unwrap_or("nothing was told yet");
+        .unwrap_or("no message has been sent yet");
     match discord["configured"] == true {
         true => {
             let works = discord["sent"].as_u64() > Some(0) && discord["trouble"].is_null();
@@ -60,6 +62,6 @@ pub(super) async fn onboard(config: &Path, user: &str) -> Result<(), CliError> {
     }
     match is_done {
         true => Ok(()),
-        false => Err("not all is done".to_owned().into()),
+        false => Err("onboarding is incomplete".to_owned().into()),
     }
 }

@@ -25,7 +25,7 @@ pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, Cli
         let path = path.display();
         CliError(
             EX_USAGE,
-            format!("{path}, line {line}: that is not NAME=value"),
+            format!("{path}, line {line}: expected NAME=value"),
         )
     })
 }
@@ -73,7 +73,7 @@ pub(super) fn brokers_from_env(
             .cloned()
     };
     let effective_rate = |rate| if is_limited { rate } else { 10_000_000 };
-    let rate = |rate| NonZeroU32::new(effective_rate(rate)).expect("it is above 0");
+    let rate = |rate| NonZeroU32::new(effective_rate(rate)).expect("the rate is not zero");
     let missing = |names: &[&str]| {
         let missing: Vec<&str> = names
             .iter()

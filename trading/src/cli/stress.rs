@@ -81,7 +81,7 @@ impl StressReport {
             |result: &&Result<_, BrokerError>| matches!(result, Err(BrokerError::RateLimited(_)));
         let rate_limited = self.results.iter().filter(busy).count();
         format!(
-            "{} of {} succeeded, P50 {} ms, P95 {} ms; {rate_limited} were answered 429",
+            "{} of {} succeeded, P50 {} ms, P95 {} ms; {rate_limited} were rate-limited (429)",
             self.succeeded(),
             self.results.len(),
             self.latency_percentile(50).as_millis(),
@@ -101,7 +101,7 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
     let find = |is_limited| {
         let mut all = staging::brokers_from_env(&variables, is_limited).into_iter();
         let found = all.find(|(name, _)| *name == options.broker.name());
-        found.map_or_else(|| Err("it is not known".to_owned()), |(_, staged)| staged)
+        found.map_or_else(|| Err("unknown broker".to_owned()), |(_, staged)| staged)
     };
     let broker: Arc<dyn Broker> = find(true)?.into();
     let funds = broker
@@ -126,7 +126,7 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
     match is_ok && report.latency_percentile(95) < MAX_P95_LATENCY {
         true => Ok(()),
         false => Err(format!(
-            "{MIN_SUCCESS_PERCENT} % within {} s were wanted",
+            "target missed: {MIN_SUCCESS_PERCENT} % must succeed, with P95 under {} s",
             MAX_P95_LATENCY.as_secs()
         )
         .into()),

@@ -49,7 +49,7 @@ pub(super) async fn trades(options: TradesArgs) -> Result<(), CliError> {
             fee => format!(", fee {}", display_value(fee)),
         };
         let external = if trade["elsewhere"] == true {
-            ", made elsewhere"
+            ", placed externally"
         } else {
             ""
         };
@@ -68,12 +68,12 @@ pub(super) async fn trades(options: TradesArgs) -> Result<(), CliError> {
         let part = |name: &str| display_value(&charge[name]);
         outln!("{}  fee {} ({})", part("date"), part("fee"), part("kind"));
     }
-    outln!("profit in all: {}", display_value(&found["profit"]));
+    outln!("total profit: {}", display_value(&found["profit"]));
     if let Some(count @ 1..) = found["unknownProfits"].as_u64() {
-        outln!("trades whose profit is not known, and not in this sum: {count}");
+        outln!("trades with unknown profit, not included in the total: {count}");
     }
     match &found["netProfit"] {
-        Value::Null => outln!("after fees: not known, as the broker has not told all of them"),
+        Value::Null => outln!("after fees: unknown, because the broker has not reported all fees"),
         net => outln!("after fees: {}", display_value(net)),
     }
     Ok(())

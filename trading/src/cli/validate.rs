@@ -68,7 +68,7 @@ pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
     if let Some(dir) = dir.filter(|dir| !dir.is_dir()) {
         return Err(CliError(
             EX_USAGE,
-            format!("there is no folder {}", dir.display()),
+            format!("directory {} does not exist", dir.display()),
         ));
     }
     let stop = StopSignal::install()?;
@@ -90,7 +90,7 @@ pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
         rows.extend(more);
     }
     if stop.is_requested() {
-        outln!("stopped: the rest was not tried");
+        outln!("stopped: the remaining checks were skipped");
     }
     for found in node_check::check_variables(&variables).await {
         let outcome = match found.passed {
@@ -116,7 +116,7 @@ pub(super) async fn validate(options: ValidateArgs) -> Result<(), CliError> {
         return Err("stopped".to_owned().into());
     }
     match rows.iter().any(|row| row.outcome == Outcome::Failed) {
-        true => Err("not all went well".to_owned().into()),
+        true => Err("some checks failed".to_owned().into()),
         false => Ok(()),
     }
 }
@@ -152,10 +152,11 @@ fn format_row(row: &ReportRow) -> String {
 }
 
 fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
-    let mut text = "# Validation\n\nA row counts only for the environment that it names: `exchange` is play money on this \
-                    machine and says nothing about the broker.\n\n\
-                    | broker | order | environment | outcome | ms | detail |\n|---|---|---|---|---:|---|\n"
-        .to_owned();
+    let mut text =
+        "# Validation\n\nA row counts only for the environment that it names: `exchange` is a \
+         simulation on this machine and says nothing about the broker.\n\n| broker | order | \
+         environment | outcome | ms | detail |\n|---|---|---|---|---:|---|\n"
+            .to_owned();
     for row in rows {
         let outcome = format!("{:?}", row.outcome).to_lowercase();
         let env_name = row.environment.unwrap_or("–");
@@ -176,7 +177,7 @@ fn render_markdown(rows: &[ReportRow], notes: &[String]) -> String {
 /// Returns notes about variables that are set but unused.
 fn unused_variable_notes(variables: &BTreeMap<String, String>) -> Vec<String> {
     let redis = variables.contains_key("REDIS_URL");
-    let redis = redis.then(|| "REDIS_URL is set, and nothing needs it.".to_owned());
+    let redis = redis.then(|| "REDIS_URL is set but not used.".to_owned());
     redis.into_iter().collect()
 }
 
@@ -202,7 +203,7 @@ async fn validate_broker(
     let env_name = environment_name(&funds);
     if env_name == "live" && !options.live {
         let reason = format!(
-            "{} is about real money: --live trades there",
+            "{} is a live account: pass --live to trade on it",
             funds.account_number
         );
         return all(Outcome::Skipped, None, &reason);

@@ -50,16 +50,16 @@ pub(super) fn classify_response(response: &ClientResponse) -> PostOutcome {
             ];
             let delay = both.into_iter().flatten().reduce(f64::max);
             let delay = delay.map_or(RETRY_DELAY, clamped_duration);
-            PostOutcome::RetryAfter("Discord takes no more for now".into(), delay)
+            PostOutcome::RetryAfter("rate-limited by Discord".into(), delay)
         }
         // The webhook's token is invalid, or the webhook was deleted.
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => {
             PostOutcome::WebhookDeleted
         }
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE => {
-            PostOutcome::Rejected(format!("Discord has refused a notice: {}", response.status))
+            PostOutcome::Rejected(format!("Discord rejected a message: {}", response.status))
         }
-        status => PostOutcome::RetryAfter(format!("Discord answers {status}"), RETRY_DELAY),
+        status => PostOutcome::RetryAfter(format!("Discord responded with {status}"), RETRY_DELAY),
     }
 }
 

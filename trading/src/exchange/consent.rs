@@ -82,7 +82,7 @@ fn log_in(venue: &Venue, request: &HttpRequest) -> HttpResponse {
         let login = (field("user"), field("password"));
         let mut state = venue.lock();
         if login.0.is_empty() || state.authenticate(&login.0, &login.1).is_none() {
-            return bad_request("the password is another");
+            return bad_request("wrong password");
         }
         let code = state.codes.issue(login, &client);
         parts.append_pair("code", &code);
@@ -98,6 +98,6 @@ fn log_in(venue: &Venue, request: &HttpRequest) -> HttpResponse {
             response.headers_mut().insert(LOCATION, redirect_uri);
             response
         }
-        Err(_) => bad_request("redirect_uri is no address"),
+        Err(_) => bad_request("redirect_uri is not a valid URL"),
     }
 }

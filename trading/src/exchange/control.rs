@@ -61,7 +61,7 @@ fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bo
                 Some(
                     cents
                         .filter(|cents| *cents >= 2)
-                        .ok_or("a price is at least 0.02")?,
+                        .ok_or("price must be at least 0.02")?,
                 )
             }
             Method::DELETE => None,
@@ -96,7 +96,7 @@ fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bo
         let SplitBody { into } = request.json()?;
         let is_valid = into > Decimal::ZERO && into <= Decimal::ONE_THOUSAND;
         if !is_valid {
-            return Err("a share becomes more than 0 and at most 1000".into());
+            return Err("into must be greater than 0 and at most 1000".into());
         }
         state.split(symbol, into);
         return Ok(true);
@@ -109,7 +109,7 @@ fn apply_command(venue: &Venue, request: &HttpRequest, route: &str) -> Result<bo
         .authenticate(&key, &secret)
         .filter(|_| !key.is_empty());
     let (market, customer) =
-        login.ok_or("say whose account: its key is missing, or its secret is another")?;
+        login.ok_or("cannot identify the account: the key is missing or the secret is wrong")?;
     match request.method {
         Method::PUT if route == "schwab" => state.schwab.set_quirks(&key, request.json()?),
         Method::POST if route == "orders" => {

@@ -32,7 +32,7 @@ pub(super) struct AppOrder {
 
 #[derive(Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
-#[serde(expecting = "a transfer has `cash`, or `symbol` and `quantity`")]
+#[serde(expecting = "expected a transfer with either `cash`, or `symbol` and `quantity`")]
 pub(super) enum Transfer {
     Cash {
         cash: JsonDecimal,
@@ -50,7 +50,7 @@ impl AppOrder {
             (None, None) => OrderType::Market,
             (Some(limit), None) => limit_at(price("limit", limit)?),
             (None, Some(stop)) => stop_at(price("stop", stop)?),
-            (Some(_), Some(_)) => return Err("an order has `limit` or `stop`".into()),
+            (Some(_), Some(_)) => return Err("an order cannot have both `limit` and `stop`".into()),
         };
         let quote = market.quote(&self.symbol);
         let request = OrderRequest {
@@ -67,7 +67,7 @@ impl AppOrder {
         let placed = account.place(request, quote, SystemTime::now() - age);
         placed
             .map(drop)
-            .map_err(|_| "the account lacks the money or the shares".into())
+            .map_err(|_| "insufficient cash or shares".into())
     }
 }
 
@@ -79,7 +79,7 @@ impl Transfer {
             } if cash.abs() <= Decimal::from(MAX_CASH) => {
                 account.deposit(cash, SystemTime::now());
             }
-            Self::Cash { .. } => return Err(format!("cash is at most {MAX_CASH}")),
+            Self::Cash { .. } => return Err(format!("cash must be at most {MAX_CASH}")),
             Self::Shares { symbol, quantity } => {
                 json_fields::parse_quantity("quantity", JsonDecimal(quantity.0.abs()))?;
                 let price = market.quote(&symbol).mid();

@@ -127,7 +127,7 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
         customer.publish_updates();
         to_response(result)
     };
-    let fail = |status| to_response(Err((status, "it was to fail".into())));
+    let fail = |status| to_response(Err((status, "injected failure".into())));
     let mut response = run_with_fault(fault, action, fail).await?;
     if quirks.clock_skew_secs != 0 {
         let date = render::http_date(quirks.broker_time(SystemTime::now()));

@@ -21,7 +21,7 @@ where
     F: Future<Output = Result<(), Error>> + Send + 'static,
 {
     let Ok(response) = create_response_with_body(request, Default::default) else {
-        let message = json!({"message": "this is a WebSocket"});
+        let message = json!({"message": "this endpoint requires a WebSocket upgrade"});
         return http::json(StatusCode::BAD_REQUEST, &message);
     };
     let upgrade = hyper::upgrade::on(request);

@@ -112,9 +112,9 @@ fn missing_data_rejects_orders_that_need_it() {
     let market = order_request(Side::Buy, 1, None);
     let priced = order_request(Side::Buy, 1, Some(100));
     for (text, order_request, price, reason) in [
-        ("order_value = 10", &market, true, "what AAPL costs"),
-        ("price_percent = 10", &priced, true, "what AAPL costs"),
-        ("day_loss = 10", &market, false, "what was lost today"),
+        ("order_value = 10", &market, true, "the price of AAPL"),
+        ("price_percent = 10", &priced, true, "the price of AAPL"),
+        ("day_loss = 10", &market, false, "today's loss"),
     ] {
         let limits = limits(text);
         let account = !price;

@@ -17,7 +17,7 @@ impl OAuth {
         let state = query("state").unwrap_or_default();
         let (code, error) = (query("code"), query("error"));
         let code = code.as_deref();
-        let code = code.ok_or(error.as_deref().unwrap_or("it gives no code"));
+        let code = code.ok_or(error.as_deref().unwrap_or("no authorization code"));
         let pending = self.pending_login(&state);
         if let (Some(pending), "GET", Ok(_)) = (&pending, request.method.as_str(), code) {
             let account = &pending.account;
@@ -50,6 +50,6 @@ impl OAuth {
 
 /// Builds the page on which the user chooses a broker account.
 fn account_choice_page(account: &str, numbers: &[String]) -> HttpResponse {
-    let question = format!("Which of your accounts at the broker is {account} to trade?");
+    let question = format!("Which of your broker accounts should {account} trade?");
     http::choice_page(&question, "number", numbers, "Connect")
 }

@@ -70,8 +70,8 @@ impl Order {
             OrderEvent::Ambiguous(ids) if self.state == OrderState::Unknown => {
                 (self.state, self.resolved_broker_id) = (OrderState::NeedsReview, None);
                 self.reason = Some(match &ids[..] {
-                    [] => "the broker does not have the order that was named".into(),
-                    ids => format!("the broker has several such orders: {}", ids.join(", ")),
+                    [] => "the broker does not have the order that was specified".into(),
+                    ids => format!("several broker orders match: {}", ids.join(", ")),
                 });
             }
             OrderEvent::ManuallyResolved(id)
@@ -80,7 +80,7 @@ impl Order {
                 self.reason = None;
                 let Some(id) = id else {
                     self.abandoned_at = at;
-                    let reason = "the broker does not have it, as a person says";
+                    let reason = "the broker does not have it (resolved manually)";
                     return self.fail_as(OrderState::NotPlaced, reason.into(), at);
                 };
                 (self.resolved_broker_id, self.state) = (Some(id.clone()), OrderState::Unknown);
@@ -330,7 +330,7 @@ impl Order {
         }
         if self.request.exits.is_some() && !self.filled.is_zero() {
             // The exits for the filled part were canceled with the order.
-            let reason = "a part of it was filled before it could be replaced";
+            let reason = "the order was partly filled before it could be replaced";
             return Some(self.fail(OrderState::Canceled, reason.into(), at));
         }
         self.adopt_terms(terms);

@@ -60,7 +60,7 @@ impl Supervisor {
         }
         let former_user = files::read_if_exists(&self.user_file(name)).map_err(storage_error)?;
         if former_user.is_some_and(|user| user != account.user.as_bytes()) {
-            let message = format!("the orders of another user are kept under the name {name:?}");
+            let message = format!("another user's orders are stored under the name {name:?}");
             return Err(conflict("name_taken", message));
         }
         logins::delete(&self.settings.data_dir, name).map_err(storage_error)?;
@@ -143,7 +143,7 @@ impl Supervisor {
         if !open.is_empty() {
             let count = open.len();
             log::write(format_args!(
-                "account {name}: open orders that stay at the broker, unwatched: {count}"
+                "account {name}: orders left open at the broker, unmonitored: {count}"
             ));
         }
         canceled.map(|canceled| RemainingOrders { open, canceled })
@@ -158,7 +158,7 @@ impl Supervisor {
         {
             true => Err(conflict(
                 "flattening",
-                format!("account {name} is being flattened: wait for the end, or call it off"),
+                format!("account {name} is being flattened: wait until that finishes, or abort it"),
             )),
             false => Ok(()),
         }

@@ -33,10 +33,10 @@ impl Api {
         let failed = |status, reason: String| -> ApiError { (status, "not_reloaded", reason) };
         let (reply, reply_rx) = oneshot::channel();
         self.reload.try_send(reply).map_err(|_| {
-            let reason = "too many reloads are under way".to_owned();
+            let reason = "too many reloads are pending".to_owned();
             failed(StatusCode::SERVICE_UNAVAILABLE, reason)
         })?;
-        let stopping = |_| Err("this program is stopping".to_owned());
+        let stopping = |_| Err("the trader is shutting down".to_owned());
         let reloaded = reply_rx.await.unwrap_or_else(stopping);
         let ReloadOutcome {
             applied,
@@ -66,12 +66,12 @@ impl Supervisor {
                 needs_restart,
             }) => {
                 log::write(match &applied[..] {
-                    [] => "reloaded: nothing has changed that could be taken over".to_owned(),
+                    [] => "reloaded: no reloadable setting has changed".to_owned(),
                     applied => format!("reloaded: {}", applied.join(", ")),
                 });
                 if !needs_restart.is_empty() {
                     let keys = needs_restart.join(", ");
-                    log::write(format_args!("changed, and in need of a restart: {keys}"));
+                    log::write(format_args!("changed, but requires a restart: {keys}"));
                 }
             }
             Err(error) => log::write(format_args!("not reloaded: {error}")),

@@ -69,7 +69,10 @@ pub(crate) struct AccountRequest {
 
 /// Broker account number, written as a string or an integer.
 #[derive(Debug, Deserialize)]
-#[serde(untagged, expecting = "the broker's number for an account is a text")]
+#[serde(
+    untagged,
+    expecting = "the broker's account number must be a string or an integer"
+)]
 enum AccountNumber {
     Text(String),
     Digits(u64),
@@ -110,7 +113,7 @@ impl BrokerName {
             // The Client Portal gateway allows ten per second.
             Self::Ibkr => 600,
         };
-        NonZeroU32::new(default_rate).expect("it is above 0")
+        NonZeroU32::new(default_rate).expect("the rate is not zero")
     }
 }
 

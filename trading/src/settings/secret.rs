@@ -38,7 +38,10 @@ impl fmt::Debug for Secret {
 
 /// An inline secret, or the name of the environment variable that holds it.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "a secret is a text, or { env = \"VARIABLE\" }")]
+#[serde(
+    untagged,
+    expecting = "a secret must be a string, or { env = \"VARIABLE\" }"
+)]
 pub(super) enum SecretSource {
     Text(String),
     Variable { env: String },

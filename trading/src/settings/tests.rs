@@ -41,12 +41,12 @@ fn secret_can_come_from_environment() {
     assert_eq!(settings.accounts["ann"].key.expose(), "tidings-trader");
     let missing =
         parse(&VALID_SETTINGS.replace("'key'", "{ env = 'NOBODY_HAS_SET_IT' }")).unwrap_err();
-    let expected = "accounts.ann.key: the environment has no NOBODY_HAS_SET_IT";
+    let expected = "accounts.ann.key: environment variable NOBODY_HAS_SET_IT is not set";
     assert_eq!(missing.to_string(), expected);
     let error = parse(&VALID_SETTINGS.replace("'key'", "5"))
         .unwrap_err()
         .to_string();
-    assert!(error.contains("a secret is a text, or"), "{error}");
+    assert!(error.contains("a secret must be a string, or"), "{error}");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn secret_files_follow_the_gateway_rules() {
         ),
         (
             "secret = { env = 'Zm9vYmFyZm9vYmFyZm9vYmFy' }",
-            "has no ***",
+            "variable *** is not set",
         ),
     ] {
         let error = with(line).unwrap_err().to_string();

@@ -167,25 +167,25 @@ impl Client {
             return Ok(());
         };
         if self.pid.as_ref() != Some(&pid) {
-            return Err("a recovery changes the pid".into());
+            return Err("recovery changed the pid".into());
         }
         // A side without a quorum may lack changes of the other side. The client finds out when the
         // partition heals.
         if quorum_committed && !self.rooms_uncertain && self.rooms != rooms {
             return Err(format!(
-                "10: {pid:?} is in {:?}, restored is {rooms:?}",
+                "10: {pid:?} is in {:?}, but recovery restored {rooms:?}",
                 self.rooms
             ));
         }
         if quorum_committed && is_forked && self.rooms != rooms {
             return Err(format!(
-                "6: {pid:?} was in {:?}, restored is {rooms:?}",
+                "6: {pid:?} was in {:?}, but recovery restored {rooms:?}",
                 self.rooms
             ));
         }
         if quorum_committed && offset_matches_rooms && self.rooms != rooms {
             return Err(format!(
-                "6: the offset of {pid:?} is of {:?}, restored is {rooms:?}",
+                "6: the offset of {pid:?} covers {:?}, but recovery restored {rooms:?}",
                 self.rooms
             ));
         }
@@ -203,7 +203,7 @@ impl Client {
         let pid = &self.pid;
         if !oracle.is_committed(position) {
             return Err(format!(
-                "4: {pid:?} gets {position:?}, which is not committed"
+                "4: {pid:?} received uncommitted position {position:?}"
             ));
         }
         let after = self.received_up_to(room, start);
@@ -212,17 +212,18 @@ impl Client {
         }
         if position <= after {
             return Err(format!(
-                "5: {pid:?} gets {position:?} of {room:?} after {after:?}"
+                "5: {pid:?} received {position:?} of {room:?} out of order, after {after:?}"
             ));
         }
         let Some(expected) = oracle.events_between(room, after, position) else {
             return Err(format!(
-                "5: {pid:?} in {room:?}: {after:?} is not before {position:?}"
+                "5: {pid:?} in {room:?}: {after:?} is not on the branch of {position:?}"
             ));
         };
         if expected != [position] {
             return Err(format!(
-                "5: {pid:?} in {room:?} after {after:?}: {position:?}, not {expected:?}"
+                "5: {pid:?} in {room:?} after {after:?}: received {position:?}, expected \
+                 {expected:?}"
             ));
         }
         self.processed.insert(room.clone(), (start, position));

@@ -114,7 +114,10 @@ impl SimDisk {
 
     /// Returns the state that a restarting node finds.
     pub(super) fn load(&self) -> Result<Vec<StoredSlot>, CorruptRowError> {
-        assert!(self.batches.is_empty(), "a start finds a machine at rest");
+        assert!(
+            self.batches.is_empty(),
+            "the disk has pending writes at startup"
+        );
         let mut table = PromiseTable::default();
         for (slot, (promise, assignment)) in (0..).zip(&self.promises) {
             table.set(slot, *promise, assignment.clone());

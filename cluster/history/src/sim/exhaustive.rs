@@ -106,7 +106,7 @@ fn start_node(
         max_chunk_entries: 100,
         max_chunk_bytes: 10_000,
     };
-    let stored = disk.load().expect("what was written is as it was");
+    let stored = disk.load().expect("stored rows decode");
     let seed = id << 8 | boot;
     let mut core = Slots::new(NodeId(id), boot, settings, stored, unclean, seed, rules);
     core.update_view(ClusterView::all_ready((1..=cluster_size).map(NodeId)), NOW);
@@ -264,12 +264,15 @@ impl State {
         }
         let promise = node.core.snapshot(SLOT).promise;
         if promise < node.promise {
-            return Err(format!("1: {promise:?} comes after {:?}", node.promise));
+            return Err(format!(
+                "1: the promise decreased to {promise:?} from {:?}",
+                node.promise
+            ));
         }
         node.promise = promise;
         node.fingerprint = hash(&node.core.fingerprint(SLOT));
         if self.oracle.history_resets > 0 {
-            return Err("7: a kept epoch lacks all that was kept".into());
+            return Err("7: a quorum-committed epoch reset the history".into());
         }
         Ok(())
     }
@@ -422,7 +425,7 @@ fn exhaustive_search_detects_disabled_rules() {
             .next();
         assert!(
             failure.is_some(),
-            "all small courses go well without {rule:?}"
+            "the exhaustive search finds no violation without {rule:?}"
         );
     }
 }

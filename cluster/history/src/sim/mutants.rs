@@ -32,7 +32,7 @@ macro_rules! mutation_tests {
             fn $name() {
                 let missed = missed(Rule::$rule, $known, $run);
                 println!("{:?}: {missed:?}", Rule::$rule);
-                assert!(missed.is_some(), "all worlds are well without {:?}", Rule::$rule);
+                assert!(missed.is_some(), "no seed fails without {:?}", Rule::$rule);
             }
         )*
     };

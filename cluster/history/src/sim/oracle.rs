@@ -53,7 +53,9 @@ type CheckResult = Result<(), String>;
 impl Oracle {
     pub(super) fn record_opening(&mut self, epoch: EpochId, node: NodeId) -> CheckResult {
         match self.openers.insert(epoch, node) {
-            Some(other) => Err(format!("1: {epoch:?} is opened by {other:?} and {node:?}")),
+            Some(other) => Err(format!(
+                "1: {epoch:?} was opened by both {other:?} and {node:?}"
+            )),
             None => Ok(()),
         }
     }
@@ -117,7 +119,7 @@ impl Oracle {
         if let Some(known) = self.entries.get(&(epoch, seq)) {
             if (&known.room, &known.id) != (&written_entry.room, &written_entry.id) {
                 return Err(format!(
-                    "1: {epoch:?} {seq} is {known:?} and {written_entry:?}"
+                    "1: {epoch:?} {seq} holds both {known:?} and {written_entry:?}"
                 ));
             }
             return Ok(());
@@ -137,7 +139,7 @@ impl Oracle {
                     .is_some_and(|it| *at <= it.1);
                 let age_ms = now_ms - self.entries[&(*other, *at)].at_ms;
                 if on_branch && age_ms <= id_ttl_ms {
-                    return Err(format!("8: {entry:?} is at {other:?} {at} already"));
+                    return Err(format!("8: {entry:?} duplicates the id at {other:?} {at}"));
                 }
             }
         }
@@ -209,7 +211,9 @@ impl Oracle {
             .into_iter()
             .partition(|(other, _)| self.lost_epochs.contains(other));
         if let Some((other, _)) = lost.iter().find(|(other, _)| chain.contains_epoch(*other)) {
-            return Err(format!("3: {epoch:?} goes on from {other:?}, before a cut"));
+            return Err(format!(
+                "3: {epoch:?} continues from {other:?}, which a history reset discarded"
+            ));
         }
         // An epoch's commit position also covers the entries of its ancestors.
         let has = |other: EpochId, commit| {
@@ -238,11 +242,13 @@ impl Oracle {
     ) -> CheckResult {
         let Position { epoch, seq } = position;
         let Some(info) = self.epochs.get_mut(&epoch) else {
-            return Err(format!("4: {epoch:?} commits and is not open"));
+            return Err(format!("4: {epoch:?} commits without being open"));
         };
         // An owner may be demoted, but never gains a quorum within an epoch.
         if quorum_committed && !info.quorum_committed {
-            return Err(format!("{epoch:?} was not opened so"));
+            return Err(format!(
+                "{epoch:?} quorum-commits, but was opened without a quorum"
+            ));
         }
         // The follower may have reported a later commit first.
         info.commit_seq = seq.max(info.commit_seq);
@@ -252,7 +258,9 @@ impl Oracle {
             return Ok(());
         }
         if self.lost_epochs.contains(&epoch) {
-            return Err(format!("3: {epoch:?} keeps {seq} after a cut"));
+            return Err(format!(
+                "3: {epoch:?} quorum-commits {seq} after a history reset"
+            ));
         }
         // Later quorum-committed epochs that are already open must contain the entry.
         let later = self.epochs.range(epoch..).skip(1);
@@ -267,7 +275,7 @@ impl Oracle {
                 .is_none_or(|it| it.1 < seq)
             {
                 return Err(format!(
-                    "3: {epoch:?} keeps {seq} after {other:?} began without"
+                    "3: {epoch:?} quorum-commits {seq} after {other:?} started without it"
                 ));
             }
         }

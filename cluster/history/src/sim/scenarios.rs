@@ -19,7 +19,7 @@ pub(super) fn assert_rule_required(rule: Rule, scenario: Scenario) {
     let failure =
         (1..=SEEDS_PER_SCENARIO).find_map(|seed| scenario(seed, Rules::without(rule)).err());
     println!("{rule:?}: {failure:?}");
-    assert!(failure.is_some(), "the course goes well without {rule:?}");
+    assert!(failure.is_some(), "the scenario passes without {rule:?}");
 }
 
 fn is_install(message: &SlotMessage) -> bool {

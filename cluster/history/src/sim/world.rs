@@ -267,7 +267,9 @@ impl World {
                 .and_then(|()| self.check_clients_caught_up())
             {
                 if self.now_ms >= deadline_ms {
-                    return Err(format!("9: not well after quiet: {error}"));
+                    return Err(format!(
+                        "9: the cluster did not converge after the faults stopped: {error}"
+                    ));
                 }
                 since_ms = self.now_ms;
             }

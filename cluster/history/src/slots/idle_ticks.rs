@@ -9,7 +9,7 @@ use super::subscriber::FeedSubscriber;
 pub(crate) const IDLE_TICK_INTERVAL_MS: u64 = 500;
 const _: () = assert!(
     IDLE_TICK_INTERVAL_MS < PAUSE_THRESHOLD_MS,
-    "it would be taken for a stop"
+    "an idle tick would be mistaken for a process pause"
 );
 
 impl Slots {

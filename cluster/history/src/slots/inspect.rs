@@ -52,7 +52,7 @@ impl Slots {
             .find(|it| !can_wait(it));
         assert!(
             !was_idle || urgent.is_none(),
-            "at rest, and yet: {urgent:?}"
+            "an idle tick produced an urgent action: {urgent:?}"
         );
     }
 

@@ -76,7 +76,7 @@ pub(crate) enum PositionError {
     #[error("entries after the position have been trimmed")]
     Trimmed,
     /// Entries after the position have not been backfilled to this node yet.
-    #[error("entries after the position are not here yet")]
+    #[error("entries after the position have not been backfilled yet")]
     NotBackfilled,
 }
 

@@ -314,7 +314,7 @@ impl fmt::Display for RowId {
                 [kind, slot, ..] => write!(f, "state {:?} of slot {slot}", char::from(kind)),
                 _ => write!(f, "state with a key of {} bytes", key.len()),
             },
-            Self::PromiseTable => write!(f, "the table of promises"),
+            Self::PromiseTable => write!(f, "the promise table"),
             Self::Roster => write!(f, "the roster"),
         }
     }
@@ -324,10 +324,10 @@ impl fmt::Display for RowId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Corruption {
     /// The row has a format version that this build does not support.
-    #[error("has format {0}, this version knows {FORMAT_VERSION}")]
+    #[error("has format version {0}, but this build supports only {FORMAT_VERSION}")]
     UnknownVersion(u8),
     /// The row is truncated, too long, or has an invalid value.
-    #[error("is damaged")]
+    #[error("is corrupt")]
     Malformed,
     /// The row is absent although other rows depend on it.
     #[error("is missing")]

@@ -14,7 +14,7 @@ pub(super) use fields::{WireField, WireReader};
 
 /// Error for bytes that are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message of kind {kind} about a slot is damaged")]
+#[error("malformed slot message of kind {kind}")]
 pub(crate) struct DecodeError {
     /// The message's kind byte, or 0 if it has none.
     pub kind: u8,

@@ -37,20 +37,20 @@ async fn measure(label: &str, node: &Node) {
 }
 
 #[tokio::test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 async fn bench_appends() {
     let mut host = Host::new(1, 1);
     let node = host.start(None);
-    measure("alone, no flush", &node).await;
+    measure("one node, no flush", &node).await;
     host.disk.delay_us.store(1, Relaxed);
-    measure("alone, a flush of 1 to 2 ms", &node).await;
+    measure("one node, flush of 1 to 2 ms", &node).await;
     drop(node);
     let cluster = ThreeNodeCluster::start(3).await;
-    measure("three, no flush", &cluster.nodes[0]).await;
+    measure("three nodes, no flush", &cluster.nodes[0]).await;
     for host in &cluster.hosts {
         host.disk.delay_us.store(1, Relaxed);
     }
-    measure("three, a flush of 1 to 2 ms", &cluster.nodes[0]).await;
+    measure("three nodes, flush of 1 to 2 ms", &cluster.nodes[0]).await;
 }
 
 /// Returns the process's CPU time, with the kernel's resolution of 10 ms.
@@ -78,7 +78,7 @@ async fn measure_idle_cpu(label: &str) {
 }
 
 #[tokio::test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 async fn bench_idle_cpu() {
     let mut host = Host::new(1, 1);
     let node = host.start(None);
@@ -86,6 +86,6 @@ async fn bench_idle_cpu() {
     measure_idle_cpu("one node, idle").await;
     drop(node);
     let cluster = ThreeNodeCluster::start(3).await;
-    measure_idle_cpu("three nodes, idle, all in one").await;
+    measure_idle_cpu("three nodes in one process, idle").await;
     drop(cluster);
 }

@@ -22,7 +22,10 @@ async fn recv_until_interrupt(node: &mut Node, count: usize) -> (Vec<String>, bo
     let mut received = Vec::new();
     while received.len() < count {
         let event = tokio::time::timeout(Duration::from_secs(10), node.events.recv()).await;
-        match event.expect("in time").expect("the driver runs") {
+        match event
+            .expect("an event arrives in time")
+            .expect("the driver runs")
+        {
             HistoryEvent::Deliver { entries, .. } => {
                 received.extend(entries.iter().map(|it| payload_text(it)))
             }
@@ -51,7 +54,7 @@ async fn emit_until(
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    unreachable!("it counts for ever")
+    unreachable!("the loop is unbounded")
 }
 
 #[tokio::test]
@@ -148,7 +151,7 @@ async fn slots_fail_over_while_disk_fails() {
         receipt.quorum_committed
     })
     .await;
-    println!("others kept an append after {:?}", started_at.elapsed());
+    println!("failover completed after {:?}", started_at.elapsed());
     assert_eq!(receipt.replica_count, 2);
     assert!(cluster.nodes[at].try_emit("trades:u1", "c").await.is_err());
     cluster.hosts[at].disk.is_failing.store(false, Relaxed);

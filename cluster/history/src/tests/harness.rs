@@ -169,16 +169,19 @@ impl ThreeNodeCluster {
     /// Returns the index of a slot's owner, according to the first node.
     pub(super) async fn owner(&self, slot: SlotNo) -> usize {
         let status = self.nodes[0].history.status().await;
-        let owner = status[usize::from(slot)].owner.clone().expect("an owner");
+        let owner = status[usize::from(slot)]
+            .owner
+            .clone()
+            .expect("the slot has an owner");
         let mut hosts = self.hosts.iter();
         hosts
             .position(|host| host.id == owner.0)
-            .expect("one of them")
+            .expect("the owner is one of the hosts")
     }
 
     /// Partitions a node from the others.
     pub(super) fn isolate(&self, at: usize) {
-        let relay = |host: &Host| host.relay.clone().expect("a relay");
+        let relay = |host: &Host| host.relay.clone().expect("the host is behind a relay");
         for other in self.hosts.iter().filter(|it| it.id != self.hosts[at].id) {
             relay(other).block(self.hosts[at].listen_addr);
             relay(&self.hosts[at]).block(other.listen_addr);
@@ -391,11 +394,17 @@ impl Node {
         let mut next_payloads = Vec::new();
         while next_payloads.len() < count {
             let event = tokio::time::timeout(Duration::from_secs(10), self.events.recv());
-            match event.await.expect("in time").expect("the driver runs") {
+            match event
+                .await
+                .expect("an event arrives in time")
+                .expect("the driver runs")
+            {
                 HistoryEvent::Deliver { entries, .. } => {
                     next_payloads.extend(entries.iter().map(|it| payload_text(it)))
                 }
-                HistoryEvent::FeedInterrupted { room, .. } => panic!("{room:?} is cut"),
+                HistoryEvent::FeedInterrupted { room, .. } => {
+                    panic!("the feed of {room:?} was interrupted")
+                }
                 _ => {}
             }
         }

@@ -75,7 +75,7 @@ async fn owner_failover_loses_nothing() {
     cluster.kill(at);
     let killed = Instant::now();
     let again = cluster.nodes[0].emit("trades:u1", "b").await;
-    println!("an append after {:?}", killed.elapsed());
+    println!("failover completed after {:?}", killed.elapsed());
     assert_eq!(again.position, missed.position);
     let roster = cluster.nodes[0].history.roster().await;
     assert_eq!((roster.cluster_size, roster.quorum), (3, 2));

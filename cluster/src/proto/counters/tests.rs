@@ -35,7 +35,7 @@ fn adding_a_node_moves_few_keys() {
         .collect();
     assert!(
         moved.iter().all(|it| *owner_of(&three, *it) == *"c"),
-        "they move to it alone"
+        "keys move only to the new node"
     );
     assert!((800..1200).contains(&moved.len()), "{}", moved.len());
 }
@@ -163,7 +163,7 @@ fn only_owner_answers_are_accepted() {
     let key = key_owned_by("b", &counters);
     assert!(
         !counters.accepts_answer_from("b", &key),
-        "this node does not count it"
+        "this node has no count for the key"
     );
     counters.set_count(key.clone(), &[(1000, 1)], 0);
     assert!(counters.accepts_answer_from("b", &key) && !counters.accepts_answer_from("c", &key));

@@ -18,7 +18,7 @@ fn backoff_doubles_up_to_two_seconds() {
         assert_eq!(due(&mut dialer, now_ms, &[], &[]), [1]);
         assert!(
             due(&mut dialer, now_ms, &[], &[]).is_empty(),
-            "it is being dialled"
+            "a dial is in flight"
         );
         dialer.on_dial_failed(test_address(1), now_ms, 0);
         let next_ms = dialer.next_due_ms().unwrap();
@@ -40,7 +40,7 @@ fn only_first_failure_is_reported() {
     );
     assert!(
         !dialer.on_dial_failed(test_address(2), 0, 5),
-        "nobody wanted that"
+        "the address was never requested"
     );
 }
 
@@ -54,7 +54,11 @@ fn stable_link_resets_backoff() {
     }
     dialer.on_link_up(test_address(1), &name, 0);
     dialer.on_link_down(test_address(1), 10, 0);
-    assert_eq!(dialer.next_due_ms(), Some(1010), "it was no good");
+    assert_eq!(
+        dialer.next_due_ms(),
+        Some(1010),
+        "a short-lived link keeps the backoff"
+    );
     dialer.on_link_up(test_address(1), &name, 10);
     dialer.on_link_down(test_address(1), 2010, 0);
     assert_eq!(dialer.next_due_ms(), Some(2060));
@@ -65,7 +69,10 @@ fn linked_peer_is_not_dialed() {
     let mut dialer = Dialer::default();
     dialer.set_peer_address(test_address(1), &"a".into());
     assert!(due(&mut dialer, 0, &["a"], &[1]).is_empty());
-    assert!(due(&mut dialer, 0, &[], &[]).is_empty(), "it is no peer");
+    assert!(
+        due(&mut dialer, 0, &[], &[]).is_empty(),
+        "the address belongs to no peer"
+    );
     assert_eq!(due(&mut dialer, 0, &[], &[1]), [1]);
 }
 
@@ -88,12 +95,12 @@ fn unused_targets_are_pruned() {
 #[test]
 fn detects_that_all_seeds_keep_failing() {
     let mut dialer = Dialer::default();
-    assert!(dialer.all_failing_for(0, 100), "there is none");
+    assert!(dialer.all_failing_for(0, 100), "no address is requested");
     dialer.request_dial(test_address(1), 0);
     dialer.request_dial(test_address(2), 0);
     due(&mut dialer, 0, &[], &[]);
     dialer.mark_own_address(test_address(2));
-    assert!(!dialer.all_failing_for(500, 100), "nobody has answered yet");
+    assert!(!dialer.all_failing_for(500, 100), "no dial has failed yet");
     dialer.on_dial_failed(test_address(1), 50, 0);
     assert!(!dialer.all_failing_for(99, 100) && dialer.all_failing_for(100, 100));
 }

@@ -80,7 +80,7 @@ fn hello_reveals_restart_before_gossip() {
     apply_gossip(&mut members, vec![member("a", 2, 1, true)]);
     assert!(
         members.min_generation.is_empty(),
-        "what gossip knows need not be kept"
+        "the restart is forgotten once gossip knows it"
     );
 }
 
@@ -94,7 +94,7 @@ fn returning_node_reuses_its_slot() {
     assert_eq!(
         apply_gossip(&mut members, other),
         ["+2 c 1"],
-        "the slot of a waits for it"
+        "the slot of a is reserved for its return"
     );
     let back = vec![member("a", 2, 1, true), member("b", 1, 2, true)];
     assert_eq!(apply_gossip(&mut members, back), ["-2 c 1", "+0 a 2"]);

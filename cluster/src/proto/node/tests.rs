@@ -101,7 +101,7 @@ fn node_is_ready_after_interest_exchange() {
     assert_eq!(
         node.lifecycle(),
         Lifecycle::Joining,
-        "b knows nothing of it"
+        "b has not acknowledged yet"
     );
     node.on_frame(LinkId(2), ack(0), 1500).unwrap();
     assert_eq!(node.lifecycle(), Lifecycle::Ready);
@@ -259,7 +259,7 @@ fn name_conflict_is_reported_once_and_blocks_readiness() {
     assert_eq!(
         node.lifecycle(),
         Lifecycle::Ready,
-        "nobody says so any more"
+        "the conflict has expired"
     );
 }
 
@@ -299,9 +299,9 @@ fn watermark_waits_for_peers_that_may_forward() {
         (1, u64::MAX)
     );
     node.on_gossip(vec![live_member("b", 10, 2, Lifecycle::Joining)], 0, 0);
-    assert_eq!(node.ack_watermark(), u64::MAX, "no link has reached it");
+    assert_eq!(node.ack_watermark(), u64::MAX, "no link has reached b");
     node.on_outbound_up(LinkId(1), test_address(2), hello("b", 10, 2), 0);
-    assert_eq!(node.ack_watermark(), 1, "what was promised stays so");
+    assert_eq!(node.ack_watermark(), 1, "covered joins stay covered");
     assert_eq!((node.join(RoomKey(2), 0), node.ack_watermark()), (2, 1));
     node.on_inbound_hello(LinkId(2), hello("b", 10, 2), 0)
         .unwrap();
@@ -309,7 +309,7 @@ fn watermark_waits_for_peers_that_may_forward() {
     assert_eq!(node.ack_watermark(), 2);
     node.join(RoomKey(3), 0);
     node.on_outbound_down(LinkId(1), 0, 0);
-    assert_eq!(node.ack_watermark(), 2, "its view may be what it was");
+    assert_eq!(node.ack_watermark(), 2, "b may still use its old view");
     node.on_gossip(Vec::new(), 0, 0);
     assert_eq!(node.ack_watermark(), u64::MAX);
     node.on_gossip(vec![live_member("b", 10, 2, Lifecycle::Ready)], 0, 0);
@@ -389,7 +389,7 @@ fn unknown_link_and_invalid_ack_are_rejected() {
     assert_eq!(
         node.on_frame(LinkId(2), other, 0),
         Ok(()),
-        "meant for an earlier start"
+        "meant for an earlier generation"
     );
     node.on_frame(LinkId(2), ControlFrame::Resync, 0).unwrap();
     assert_eq!(drain_link(&mut node, LinkId(1)), [snapshot(0, &[])]);

@@ -25,7 +25,7 @@ impl World {
         let covered = node.ack_watermark().min(node.seq());
         if covered < process.watermark {
             return Err(format!(
-                "the floor fell from {} to {covered}",
+                "the ack watermark fell from {} to {covered}",
                 process.watermark
             ));
         }
@@ -35,10 +35,12 @@ impl World {
             .keys()
             .fold(0, |mask, slot| mask | 1_u64 << slot);
         if slot_mask != node.peer_mask() {
-            return Err(format!("the edge has slots {slot_mask:b}"));
+            return Err(format!(
+                "the reported slots {slot_mask:b} differ from the node's"
+            ));
         }
         if process.lifecycle != node.lifecycle() {
-            return Err("its lifecycle was not told".into());
+            return Err("a lifecycle change was not reported".into());
         }
         Ok(())
     }
@@ -79,7 +81,7 @@ impl World {
             if sender.node.route(&[RoomKey(*room)]) & (1 << slot) == 0 {
                 return Err(format!(
                     "host{from} at {} does not forward room {room} to host{to}, which joined it \
-                     as {seq} and has floor {}",
+                     as {seq} and has ack watermark {}",
                     self.now_ms, receiver.watermark,
                 ));
             }

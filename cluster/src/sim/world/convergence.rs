@@ -47,13 +47,13 @@ impl World {
             }
             if node.ack_watermark() != node.seq() {
                 return Err(format!(
-                    "host{host}: floor {} of {}",
+                    "host{host}: ack watermark {} of {}",
                     node.ack_watermark(),
                     node.seq()
                 ));
             }
             if process.slots.len() + 1 != self.hosts.len() {
-                return Err(format!("host{host} knows {:?}", process.slots));
+                return Err(format!("host{host} has only the peers {:?}", process.slots));
             }
             for other in (0..self.hosts.len()).filter(|other| *other != host) {
                 self.check_peer_view(host, other)?;
@@ -65,7 +65,7 @@ impl World {
 
     fn running_process(&self, host: usize) -> Result<&Process, String> {
         let process = self.hosts[host].process.as_ref();
-        process.ok_or_else(|| format!("host{host} does not run"))
+        process.ok_or_else(|| format!("host{host} is not running"))
     }
 
     /// Checks that `host` is linked with `other` and knows its rooms exactly.
@@ -95,7 +95,9 @@ impl World {
         }
         let rooms = here.node.rooms_of(name);
         if rooms != Some(there.node.own_rooms()) {
-            return Err(format!("host{host} takes host{other} to want {rooms:?}"));
+            return Err(format!(
+                "host{host} has a wrong view of host{other}: {rooms:?}"
+            ));
         }
         Ok(())
     }
@@ -113,7 +115,7 @@ impl World {
             until_ms + PROPAGATION_SLACK_MS > self.now_ms && until_ms < self.long_lived_after_ms()
         };
         if parts.any(|part| is_ending(part.0)) {
-            return Err("some counts are still ending".into());
+            return Err("some counts are still expiring".into());
         }
         let process = self.running_process(host)?;
         for key in self.hosts[host].counts.keys() {
@@ -129,7 +131,7 @@ impl World {
             });
             if actual != expected {
                 return Err(format!(
-                    "host{host} takes {key:?} for {actual}, it is {expected}"
+                    "host{host} has {actual} for {key:?}, expected {expected}"
                 ));
             }
         }

@@ -168,7 +168,9 @@ impl World {
         };
         let next_ms = process.node.tick(now_ms, random);
         if next_ms <= now_ms || next_ms > now_ms + 100 {
-            return Err(format!("a tick is due at {next_ms}, and it is {now_ms}"));
+            return Err(format!(
+                "next tick at {next_ms} is out of range at {now_ms}"
+            ));
         }
         self.schedule(next_ms - now_ms + late, Event::Tick(host, boot));
         self.run_actions(host)
@@ -238,6 +240,6 @@ impl World {
         // The action has been moved, so the message cannot include it.
         is_consistent
             .then_some(())
-            .ok_or_else(|| "an action does not fit those before".into())
+            .ok_or_else(|| "an action is inconsistent with earlier ones".into())
     }
 }

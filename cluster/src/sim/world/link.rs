@@ -142,7 +142,7 @@ impl World {
             };
             let read = ControlFrame::decode(frame.encode());
             if read.as_ref() != Ok(&Some(frame)) {
-                return Err(format!("a frame is read as {read:?}"));
+                return Err(format!("a frame does not round-trip: {read:?}"));
             }
             if let Ok(Some(frame)) = read {
                 self.send(link, frame);

@@ -154,7 +154,7 @@ fn write_poll(frame: &Frame, body: &mut BytesMut) {
     body.resize(start + poll_len(frame) - 1, 0);
     BASE64
         .encode_slice(frame.payload(), &mut body[start..])
-        .expect("the buffer was sized by the rule of base64");
+        .expect("the buffer has the exact base64 length");
 }
 
 /// Encodes a text message. `data` must not contain U+001E if the frame may be sent by polling.

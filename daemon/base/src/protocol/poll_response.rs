@@ -39,7 +39,9 @@ impl PostResponse {
     }
 }
 
-struct OkBody(#[expect(dead_code, reason = "its end is what tells")] oneshot::Sender<()>);
+struct OkBody(
+    #[expect(dead_code, reason = "dropping it signals the receiver")] oneshot::Sender<()>,
+);
 
 impl AsRef<[u8]> for OkBody {
     fn as_ref(&self) -> &[u8] {

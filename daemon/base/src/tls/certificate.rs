@@ -39,9 +39,7 @@ impl Certificate {
     /// Logs a warning if there is no currently valid certificate.
     pub fn warn_if_invalid(&self) {
         if self.is_missing_or_invalid() {
-            tracing::warn!(
-                "there is no certificate that is valid now: clients cannot connect over TLS"
-            );
+            tracing::warn!("no currently valid certificate: clients cannot connect over TLS");
         }
     }
 

@@ -22,7 +22,7 @@ fn check_namespace_exists(config: &Config, name: &str, channel: &Channel, proble
         .map(|namespace| &*namespace.name)
         .collect();
     if !names.contains(&channel.namespace.as_str()) {
-        let message = format!("is not among [[namespaces]]: {}", names.join(", "));
+        let message = format!("is not listed in [[namespaces]]: {}", names.join(", "));
         let key = format!("channels.{name}.namespace");
         let others = ["namespaces", "namespaces.name"];
         problems.add_conflict(&key, quoted(&channel.namespace), &others, message);
@@ -33,7 +33,7 @@ fn check_namespace_exists(config: &Config, name: &str, channel: &Channel, proble
 /// join another user's room.
 fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems: &mut Problems) {
     let user_room = RoomTemplate::parse(&format!("user:{{{USER_VARIABLE}}}"));
-    let user_room = user_room.expect("the template of users' own rooms is legal");
+    let user_room = user_room.expect("the user room template is valid");
     let same_namespace = |other: &&Channel| other.namespace == channel.namespace;
     let rooms = config
         .channels
@@ -47,7 +47,7 @@ fn check_private_rooms(config: &Config, name: &str, channel: &Channel, problems:
     for open in channel.rooms.iter().filter(|room| !room.is_per_user()) {
         if let Some(private) = private.iter().find(|private| private.overlaps(open)) {
             let message = format!(
-                "covers rooms of \"{private}\": any client could join what is for one user alone"
+                "overlaps \"{private}\", so any client could join another user's private room"
             );
             problems.add_conflict(
                 &format!("channels.{name}.rooms"),
@@ -79,8 +79,8 @@ fn check_consistent_class(
         .flat_map(|room| other.rooms.iter().map(move |o| (room, o)));
     if let Some((room, shared)) = pairs.into_iter().find(|(room, o)| room.overlaps(o)) {
         let message = format!(
-            "can be a room of channels.{other_name} (\"{shared}\", {}) too, and a room has one \
-             class; this one is {}",
+            "overlaps a room of channels.{other_name} (\"{shared}\", {}), but a room can have \
+             only one class; this channel is {}",
             describe_class(other),
             describe_class(channel)
         );

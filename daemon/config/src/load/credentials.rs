@@ -85,7 +85,9 @@ impl Loader {
             sibling_keys: &[],
         };
         let section = SECTIONS.iter().find(|known| known.name == section);
-        let keys = section.expect("credentials are of sections").keys;
+        let keys = section
+            .expect("every credential belongs to a known section")
+            .keys;
         let raw = RawSetting::File(value);
         assign(&mut self.config, keys, location, raw, &mut self.problems);
     }

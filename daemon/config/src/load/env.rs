@@ -27,7 +27,7 @@ impl Loader {
     /// Applies one environment variable, ignoring those that are not settings.
     pub(super) fn apply_env_var(&mut self, name: &str, value: &str) {
         if let Some(name) = name.strip_prefix('\u{feff}') {
-            let message = "its file begins with a byte-order mark, which was left out";
+            let message = "ignored a byte-order mark at the start of the environment file";
             self.problems.warn(format!("{name}: {message}"));
             return self.apply_env_var(name, value);
         }
@@ -40,12 +40,14 @@ impl Loader {
             is_ours || name == "DATABASE_URL" && is_mongodb_url(raw_values::normalize(value));
         if let Some(artifact) = Artifact::detect(value).filter(|_| is_ours) {
             let message = match (name, artifact) {
-                (_, Artifact::TrailingComment) => "it counts as part of the value",
-                ("SESSION_SECRET", _) => "cookies count that are signed with that or without",
-                (_, Artifact::Quotes) if is_shared_secret(name) => {
-                    "they count as part of the value"
+                (_, Artifact::TrailingComment) => "it is treated as part of the value",
+                ("SESSION_SECRET", _) => {
+                    "cookies signed with either the raw or the stripped value are accepted"
                 }
-                _ => "that was left out",
+                (_, Artifact::Quotes) if is_shared_secret(name) => {
+                    "they are treated as part of the value"
+                }
+                _ => "the extra characters were removed",
             };
             self.problems
                 .warn(format!("{name} {}: {message}", artifact.description()));

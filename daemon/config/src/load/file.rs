@@ -55,7 +55,7 @@ impl Loader {
     fn apply_namespaces(&mut self, value: &Value) {
         let items = value.as_array().map(Vec::as_slice).unwrap_or_default();
         if items.is_empty() || !items.iter().all(Value::is_table) {
-            let message = "must be one or more tables: [[namespaces]] and name = \"/…\" below";
+            let message = "must be one or more [[namespaces]] tables, each with name = \"/…\"";
             let displayed = Some(value.to_string());
             return self
                 .problems
@@ -96,7 +96,7 @@ impl Loader {
     ) -> Vec<T> {
         let items = value.as_array();
         let Some(items) = items.filter(|items| items.iter().all(Value::is_table)) else {
-            let message = format!("must be tables: [[{path}]] and its keys below");
+            let message = format!("must be an array of tables, written as [[{path}]]");
             self.problems
                 .add(file_location(section, name).problem(None, message));
             return Vec::new();
@@ -174,7 +174,7 @@ impl Loader {
 
     fn table<'v>(&mut self, path: &str, value: &'v Value) -> Option<&'v Table> {
         if !value.is_table() {
-            let message = format!("must be a table: [{path}] with its keys below");
+            let message = format!("must be a table, written as [{path}]");
             self.problems
                 .add(file_location("", path).problem(None, message));
         }
@@ -183,7 +183,7 @@ impl Loader {
 
     pub(super) fn check_channel_name(&mut self, name: &str, source: Source) {
         if !is_channel_name(name) {
-            let message = "a channel's name has 1 to 64 letters, digits, `_` or `-`".to_owned();
+            let message = "a channel name must have 1 to 64 letters, digits, `_` or `-`".to_owned();
             self.problems.add(
                 Location {
                     source,

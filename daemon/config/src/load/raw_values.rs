@@ -31,9 +31,9 @@ impl Artifact {
     /// Returns a phrase that follows the variable's name in a warning.
     pub(super) fn description(self) -> &'static str {
         match self {
-            Self::Quotes => "stands in quotes",
-            Self::TrailingNewline => "ends in the end of a line",
-            Self::TrailingComment => "has something like a comment behind it",
+            Self::Quotes => "is enclosed in quotes",
+            Self::TrailingNewline => "ends with a newline",
+            Self::TrailingComment => "appears to end with a comment",
         }
     }
 }

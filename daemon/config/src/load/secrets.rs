@@ -56,7 +56,7 @@ fn read_secret_file(
         });
     };
     if secret.is_some() {
-        return reject(format!("{key} is set too, and only one of them can hold"));
+        return reject(format!("{key} is set too; set only one of them"));
     }
     let file = match SecretFile::read(path) {
         Ok(file) => file,
@@ -83,7 +83,10 @@ fn read_secret_file(
         Err(invalid) => {
             let detail = invalid.0.map(|detail| format!(" ({detail})"));
             let allowed = kind.allowed;
-            reject(format!("must hold {allowed}{}", detail.unwrap_or_default()));
+            reject(format!(
+                "must contain {allowed}{}",
+                detail.unwrap_or_default()
+            ));
         }
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn check<T>(
         .map(|text| vec![text.into()])
         .or_else(|| raw.list());
     for text in values.unwrap_or_default() {
-        let is_path = ["folder's path", "file's path", "PEM file"]
+        let is_path = ["directory path", "file path", "PEM file"]
             .iter()
             .any(|it| key.allowed.contains(it));
         let in_path = || shell_syntax::check_path(&text).filter(|_| is_path);

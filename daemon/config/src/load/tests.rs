@@ -191,9 +191,11 @@ fn mongodb_uri_comes_from_config_environment_or_uri_file() {
     std::fs::write(&path, "\n").unwrap();
     assert_rejected("is empty");
     std::fs::write(&path, "mongodb://u:hunter2@a:b/app").unwrap();
-    assert_rejected("must hold a connection string");
+    assert_rejected("must contain a connection string");
     std::fs::write(&path, "mongodb://u:hunter2@a").unwrap();
-    assert_rejected("mongodb.database = \"\": needed, as the connection string names no database");
+    assert_rejected(
+        "mongodb.database = \"\": required, because the connection string names no database",
+    );
     std::fs::write(&path, format!("{a}\n")).unwrap();
     assert_eq!(uri(&load(&by_file, &[]).unwrap()).as_deref(), Some(a));
     let both = problems(&by_file, &[("DATABASE_URL", b)]);
@@ -272,17 +274,16 @@ fn reports_invalid_values() {
          \"/socket.io/\", but is not / itself",
         "engine.ping_timeout = \"0s\": must be a duration above 0, such as \"25s\", \"250ms\" or \
          \"2m\"",
-        "engine.transports = [\"websocket\", \"webtransport\"]: must be a list of \"polling\" and \
-         \"websocket\", with at least one of them (\"webtransport\" is not a transport)",
-        "engine.transports = []: must be a list of \"polling\" and \"websocket\", with at least \
-         one of them",
+        "engine.transports = [\"websocket\", \"webtransport\"]: must be a non-empty list of \
+         \"polling\" and \"websocket\" (\"webtransport\" is not a transport)",
+        "engine.transports = []: must be a non-empty list of \"polling\" and \"websocket\"",
         "limits.connections = -1: must be a whole number, 0 for no limit",
         "limits.payload = \"0B\": must be a size above 0 such as \"1MB\" (1,000,000) or \"1MiB\" \
          (1,048,576), or bytes",
-        "limits.outbox = \"10kB\": must not be less than limits.payload = \"1MB\", or one packet \
-         could fill it",
+        "limits.outbox = \"10kB\": must be at least limits.payload = \"1MB\", or a single packet \
+         could overflow it",
         "auth.mode = \"token\": must be \"auto\", \"session\", \"backend\" or \"none\"",
-        "auth.cookie = \"my sid\": must be a cookie's name: letters, digits and any of \
+        "auth.cookie = \"my sid\": must be a cookie name of letters, digits and any of \
          !#$%&'*+-.^_`|~",
         "http.origins = [\"app.example\"]: must be a list of origins such as \
          [\"https://app.example\", \"null\", \"file://\"], or [\"*\"] for all (\"app.example\" is \
@@ -291,13 +292,14 @@ fn reports_invalid_values() {
          [\"10.0.0.0/8\", \"::1\"] (\"10.0.0.0/33\" is not an address)",
         "log.level = \"loud\": must be off, error, warn, info, debug or trace, or directives such \
          as \"info,tidings::shard=debug\"",
-        "listen.private = \"0.0.0.0:8081\": API keys would travel in the clear: beyond loopback it \
-         needs [tls] or [acme], or listen.insecure_private = true",
-        "listen.private = \"127.0.0.1:8080\": collides with listen.public = \"0.0.0.0:8080\"",
-        "listen.quic = \"0.0.0.0:443\": WebTransport is always encrypted: it needs [tls] or [acme]",
-        "listen.client_dir = \"/nowhere\": no such folder; it is the dist folder of an installed \
-         socket.io-client",
-        "namespaces = []: must be one or more tables: [[namespaces]] and name = \"/…\" below",
+        "listen.private = \"0.0.0.0:8081\": API keys would be sent unencrypted; a non-loopback \
+         address requires [tls], [acme] or listen.insecure_private = true",
+        "listen.private = \"127.0.0.1:8080\": conflicts with listen.public = \"0.0.0.0:8080\"",
+        "listen.quic = \"0.0.0.0:443\": WebTransport is always encrypted and requires [tls] or \
+         [acme]",
+        "listen.client_dir = \"/nowhere\": no such directory; set it to the dist directory of an \
+         installed socket.io-client",
+        "namespaces = []: must be one or more [[namespaces]] tables, each with name = \"/…\"",
     ] {
         let (setting, _) = expected.split_once(": ").unwrap();
         assert_eq!(problems(setting, &[]), [expected]);
@@ -310,31 +312,28 @@ fn reports_errors_in_file() {
     for (text, expected) in [
         (
             "[listen]\npubic = \"0.0.0.0:1\"",
-            "listen.pubic: unknown; did you mean public? known here: public, private, redis, quic, path, \
-             client_dir, insecure_private",
+            "listen.pubic: unknown; did you mean public? valid keys: public, private, redis, \
+             quic, path, client_dir, insecure_private",
         ),
         (
             "[lisen]",
-            "lisen: unknown; did you mean listen? known here: node, listen, tls, acme, http, auth, \
-             limits, engine, recovery, drain, link, cluster, mongodb, session, admin_ui, log, hooks, \
-             namespaces, channels",
+            "lisen: unknown; did you mean listen? valid keys: node, listen, tls, acme, http, \
+             auth, limits, engine, recovery, drain, link, cluster, mongodb, session, admin_ui, \
+             log, hooks, namespaces, channels",
         ),
-        (
-            "listen = 5",
-            "listen: must be a table: [listen] with its keys below",
-        ),
+        ("listen = 5", "listen: must be a table, written as [listen]"),
         (
             "[auth]\nsecrets = [\"0123456789abcdef\", \"too short\"]",
             "auth.secrets = ***: must be a list of secrets of 16 characters or more",
         ),
         (
             "[drain]\nspread = \"1m\"",
-            "drain.spread = \"60s\": must not be longer than drain.deadline = \"25s\", or \
-             some clients would never be told",
+            "drain.spread = \"60s\": must not exceed drain.deadline = \"25s\", or the node would \
+             exit before all clients are moved",
         ),
         (
             "[tls]\nkey = \"Cargo.toml\"",
-            "tls.cert = \"\": needed together with tls.key: the path of a PEM file",
+            "tls.cert = \"\": must be the path of a PEM file when tls.key is set",
         ),
         (
             "[tls]\ncert = \"Cargo.toml\"\nkey = \"/nowhere/key.pem\"",
@@ -357,11 +356,12 @@ fn reports_errors_in_file() {
         ),
         (
             "[listen",
-            "line 1 of the configuration file is not TOML: unclosed table, expected `]`",
+            "line 1 of the configuration file is not valid TOML: unclosed table, expected `]`",
         ),
         (
             "[auth]\n\nsecrets = \"my secret\n",
-            "line 3 of the configuration file is not TOML: invalid basic string, expected `\"`",
+            "line 3 of the configuration file is not valid TOML: invalid basic string, expected \
+             `\"`",
         ),
     ] {
         assert_eq!(problems(text, &[]), [expected], "{text}");
@@ -377,19 +377,17 @@ fn reports_invalid_channels() {
         ),
         (
             "[channels.\"a b\"]\nrooms = [\"news\"]",
-            "channels.a b: a channel's name has 1 to 64 letters, digits, `_` or `-`",
+            "channels.a b: a channel name must have 1 to 64 letters, digits, `_` or `-`",
         ),
         (
             "[channels.news]\nrooms = [\"news:{topic\"]",
             "channels.news.rooms = [\"news:{topic\"]: must be a list of room names with \
-             variables, such as [\"quote:{symbol}\"] (\"news:{topic\" has a brace without its \
-             partner)",
+             variables, such as [\"quote:{symbol}\"] (\"news:{topic\" has an unmatched brace)",
         ),
         (
             "[channels.news]\nroom = \"news\"\nrooms = [\"news\"]",
-            "channels.news.room: unknown; did you mean rooms? known here: rooms, class, \
-             interval, window, max_entries, max_bytes, presence, namespace, params, \
-             snapshot, stored",
+            "channels.news.room: unknown; did you mean rooms? valid keys: rooms, class, interval, \
+             window, max_entries, max_bytes, presence, namespace, params, snapshot, stored",
         ),
         (
             "[channels.news]\nrooms = [\"news\"]\nclass = \"fast\"",
@@ -403,8 +401,8 @@ fn reports_invalid_channels() {
         ),
         (
             "[channels.news]\nrooms = [\"news\"]\nmax_entries = 5",
-            "channels.news.max_entries = 5: only a channel of class \"recoverable\" keeps events; \
-             this one is \"live\"",
+            "channels.news.max_entries = 5: only a channel of class \"recoverable\" retains \
+             events; this one is \"live\"",
         ),
         (
             "[channels.news]\nrooms = [\"news\"]\nclass = \"conflated\"\ninterval = \"0s\"",
@@ -413,7 +411,7 @@ fn reports_invalid_channels() {
         ),
         (
             "[channels.news]\nrooms = [\"news\"]\nnamespace = \"/news\"",
-            "channels.news.namespace = \"/news\": is not among [[namespaces]]: /",
+            "channels.news.namespace = \"/news\": is not listed in [[namespaces]]: /",
         ),
         (
             "[channels.news]\nrooms = [\"news:{topic}\"]\nparams.topik.max = 5",
@@ -421,28 +419,29 @@ fn reports_invalid_channels() {
         ),
         (
             "[channels.news]\nrooms = [\"news:{user}\"]\nparams.user.max = 5",
-            "channels.news.params.user: {user} is the session's user: no client supplies it",
+            "channels.news.params.user: {user} is the session's user and cannot be supplied by \
+             clients",
         ),
         (
             "[channels.news]\nrooms = [\"news:{topic}\"]\nparams.topic.chars = \"z-a\"",
-            "channels.news.params.topic.chars = \"z-a\": must be ranges and single \
-             characters, such as \"A-Z0-9._-\", or \"any text\" (\"z-a\" has the range z-a, which runs backwards)",
+            "channels.news.params.topic.chars = \"z-a\": must be ranges and single characters, \
+             such as \"A-Z0-9._-\", or \"any text\" (\"z-a\" has the reversed range z-a)",
         ),
         (
             "[channels.a]\nrooms = [\"x:{i}\"]\n[channels.b]\nrooms = [\"x:{j}\"]\n\
              class = \"conflated\"",
-            "channels.b.rooms = \"x:{j}\": can be a room of channels.a (\"x:{i}\", live) too, \
-             and a room has one class; this one is conflated every 250ms",
+            "channels.b.rooms = \"x:{j}\": overlaps a room of channels.a (\"x:{i}\", live), but a \
+             room can have only one class; this channel is conflated every 250ms",
         ),
         (
             "[channels.a]\nrooms = [\"{any}\"]",
-            "channels.a.rooms = \"{any}\": covers rooms of \"user:{user}\": any client could \
-             join what is for one user alone",
+            "channels.a.rooms = \"{any}\": overlaps \"user:{user}\", so any client could join \
+             another user's private room",
         ),
         (
             "[channels.a]\nrooms = [\"p:{user}\"]\n[channels.b]\nrooms = [\"p:{id}\"]",
-            "channels.b.rooms = \"p:{id}\": covers rooms of \"p:{user}\": any client could \
-             join what is for one user alone",
+            "channels.b.rooms = \"p:{id}\": overlaps \"p:{user}\", so any client could join \
+             another user's private room",
         ),
     ] {
         assert_eq!(problems(text, &[]), [expected], "{text}");
@@ -461,8 +460,8 @@ fn reports_invalid_environment_variables() {
         (
             "TIDINGS_LISTEN__PUBIC",
             "0.0.0.0:1",
-            "listen.pubic (from TIDINGS_LISTEN__PUBIC): unknown; did you mean public? known \
-             here: public, private, redis, quic, path, client_dir, insecure_private",
+            "listen.pubic (from TIDINGS_LISTEN__PUBIC): unknown; did you mean public? valid keys: \
+             public, private, redis, quic, path, client_dir, insecure_private",
         ),
         (
             "TIDINGS_FROBNICATE",
@@ -572,7 +571,7 @@ fn every_key_accepts_or_reports_every_toml_type() {
         {
             let path = format!("{}.{}", section.name, key.name);
             for problem in problems(&format!("{path} = {value}"), &[]) {
-                let named = problem.contains(&path) && !problem.contains("not TOML");
+                let named = problem.contains(&path) && !problem.contains("not valid TOML");
                 assert!(named, "{path} = {value}: {problem}");
             }
             let variable = format!("TIDINGS_{}__{}", section.name, key.name).to_uppercase();
@@ -701,8 +700,8 @@ fn acme_requires_domains_and_terms_and_excludes_tls() {
         (
             "[acme]\ndomains = ['a.example']",
             "acme.terms_agreed = false: must be true: \
-             https://acme-v02.api.letsencrypt.org/directory issues nothing to who has not agreed to \
-             its terms",
+             https://acme-v02.api.letsencrypt.org/directory issues certificates only if you accept \
+             its terms of service",
         ),
         (
             "[acme]\ndomains = ['*.a.example']\nterms_agreed = true",
@@ -715,12 +714,12 @@ fn acme_requires_domains_and_terms_and_excludes_tls() {
         ),
         (
             "[acme]\ncontact = ['a@b.example', 'nobody']",
-            "acme.contact = [\"a@b.example\", \"nobody\"]: must be a list of mail addresses \
-             such as [\"ops@example.com\"] (\"nobody\" is not a mail address)",
+            "acme.contact = [\"a@b.example\", \"nobody\"]: must be a list of email addresses such \
+             as [\"ops@example.com\"] (\"nobody\" is not an email address)",
         ),
         (
             "[acme]\ndomains = ['a.example']\nterms_agreed = true\nca = '/no/such'",
-            "acme.ca = \"/no/such\": it cannot be read: No such file or directory (os error 2)",
+            "acme.ca = \"/no/such\": cannot read the file: No such file or directory (os error 2)",
         ),
     ] {
         assert_eq!(problems(text, &[]), [expected], "{text}");
@@ -729,8 +728,8 @@ fn acme_requires_domains_and_terms_and_excludes_tls() {
     let both = format!(
         "[tls]\ncert = {file:?}\nkey = {file:?}\n[acme]\ndomains = ['a.example']\nterms_agreed = true"
     );
-    let expected = "acme.domains = [\"a.example\"]: [tls] names a certificate already: set the one \
-                    or the other";
+    let expected =
+        "acme.domains = [\"a.example\"]: cannot be combined with [tls]; configure only one of them";
     assert_eq!(problems(&both, &[]), [expected]);
 }
 
@@ -763,7 +762,7 @@ fn eab_key_accepts_any_base64_variant() {
     for key in ["no base64 at all: *", "================"] {
         let errors = problems(&bound(key), &[]);
         assert!(
-            errors[0].contains("go together, the key in base64"),
+            errors[0].contains("must be set together, and the key must be base64"),
             "{errors:?}"
         );
     }

@@ -12,7 +12,7 @@ pub(crate) const NAMESPACE: ValueType<String> = such!(
 );
 
 pub(crate) const EVENT_NAME: ValueType<String> = such!(
-    "an event's name, such as \"trade:executed\", and none of Socket.IO's own",
+    "an event name such as \"trade:executed\" that is not reserved by Socket.IO",
     |name| !RESERVED_NAMES.contains(&name)
 );
 
@@ -23,7 +23,7 @@ pub(crate) const EVENTS: ValueType<Vec<String>> = list!(
         let wildcard_is_last = text.find('*').is_none_or(|at| at + 1 == text.len());
         match is_visible && wildcard_is_last {
             true => Ok(text.to_owned()),
-            false => Err(not_a(text, "an event's name with at most a * at its end")),
+            false => Err(not_a(text, "an event name with an optional trailing *")),
         }
     }
 );

@@ -25,7 +25,7 @@ pub(crate) const FIELD_PATH: ValueType<FieldPath> =
     });
 
 pub(crate) const DOCUMENT_ID: ValueType<DocumentIdTemplate> = ValueType::text(
-    "a text with {sid} or {sha256} once, such as \"{sid}\" or \"sess:{sid}\"",
+    "a template that contains {sid} or {sha256} exactly once, such as \"{sid}\" or \"sess:{sid}\"",
     |raw| {
         let text = raw.text().or_invalid()?;
         DocumentIdTemplate::parse(text).map_err(|error| InvalidValue(Some(error.to_string())))
@@ -42,7 +42,7 @@ pub(crate) const OPTIONAL_URI: ValueType<Option<Secret>> = optional!(
 );
 
 pub(crate) const DATABASE: ValueType<String> = ValueType::text(
-    "a database's name: 1 to 63 visible characters, none of /\\.\"$*<>:|?, or \"\"",
+    "a database name of 1 to 63 printable ASCII characters, none of /\\.\"$*<>:|?, or \"\"",
     |raw| match raw.text() {
         Some("") => Ok(String::new()),
         _ => printable_ascii(raw)
@@ -52,7 +52,8 @@ pub(crate) const DATABASE: ValueType<String> = ValueType::text(
 );
 
 pub(crate) const REQUIRED_COLLECTION: ValueType<String> = ValueType {
-    allowed: "a collection's name: 1 to 120 visible characters without $, not a system.… one",
+    allowed: "a collection name of 1 to 120 printable ASCII characters, without $ or the prefix \
+         \"system.\"",
     read: |raw| match raw.text() {
         Some("") => Err(InvalidValue(None)),
         _ => (COLLECTION.read)(raw),
@@ -64,7 +65,7 @@ pub(crate) const STREAM_NAME: ValueType<String> =
     such!("1 to 64 letters, digits, `_` or `-`", is_channel_name);
 
 pub(crate) const OPTIONAL_ROOM: ValueType<Option<RoomTemplate>> = ValueType {
-    allowed: "a room's name with fields of the document, such as \"trades:{userId}\"",
+    allowed: "a room name in which braces insert document fields, such as \"trades:{userId}\"",
     read: |raw| {
         let text = raw.text().or_invalid()?;
         let read = RoomTemplate::parse_paths(text);
@@ -75,11 +76,11 @@ pub(crate) const OPTIONAL_ROOM: ValueType<Option<RoomTemplate>> = ValueType {
 };
 
 pub(crate) const OPERATIONS: ValueType<Vec<String>> = ValueType {
-    allowed: "a list of \"insert\", \"update\" and \"replace\", with at least one of them",
+    allowed: "a non-empty list of \"insert\", \"update\" and \"replace\"",
     read: |raw| {
         let known = |text: &str| match text {
             "insert" | "update" | "replace" => Ok(text.to_owned()),
-            other => Err(not_a(other, "such an operation")),
+            other => Err(not_a(other, "a supported operation")),
         };
         let read = each(raw, known)?;
         Some(read).filter(|read| !read.is_empty()).or_invalid()
@@ -111,13 +112,13 @@ pub(crate) const FIELDS: ValueType<Vec<String>> = list!(
 );
 
 pub(crate) const SORT: ValueType<Vec<SortField>> = list!(
-    "a list of fields such as [\"-createdAt\"], with - where large values come first",
+    "a list of fields such as [\"-createdAt\"], where a leading - means descending",
     |text| { SortField::parse(text).ok_or_else(|| not_a(text, "a field")) }
 );
 
 pub(crate) const COLLECTION: ValueType<String> = ValueType::text(
-    "a collection's name: 1 to 120 visible characters without $, not a system.… one, or \
-              \"\" for none",
+    "a collection name of 1 to 120 printable ASCII characters, without $ or the prefix \
+     \"system.\", or \"\" for none",
     |raw| match raw.text() {
         Some("") => Ok(String::new()),
         _ => printable_ascii(raw)

@@ -12,7 +12,7 @@ use super::super::{ClientIpHeader, Origin, Transports, Url};
 use super::{InvalidValue, OrInvalid as _, ValueType, not_a, parse_name, printable_ascii};
 
 pub(crate) const HOST_NAME: ValueType<String> = ValueType::text(
-    "1 to 255 visible characters, or \"\" for the machine's host name",
+    "1 to 255 printable ASCII characters without spaces, or \"\" for the machine's host name",
     |raw| match raw.text() {
         Some("") => Ok(host_name()),
         _ => parse_name(raw),
@@ -29,14 +29,14 @@ pub(crate) const DOMAINS: ValueType<Vec<String>> = list!(
 );
 
 pub(crate) const CONTACT: ValueType<Vec<String>> = list!(
-    "a list of mail addresses such as [\"ops@example.com\"]",
+    "a list of email addresses such as [\"ops@example.com\"]",
     |text| {
         let is_printable = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
         let parts = text.split_once('@').filter(|(user, _)| !user.is_empty());
         parts
             .filter(|(_, host)| is_domain(&host.to_ascii_lowercase()) && is_printable(text))
             .map(|_| text.to_owned())
-            .ok_or_else(|| not_a(text, "a mail address"))
+            .ok_or_else(|| not_a(text, "an email address"))
     }
 );
 
@@ -51,7 +51,7 @@ pub(crate) const HTTPS_URL: ValueType<Url> =
     });
 
 pub(crate) const URL: ValueType<Url> = ValueType::text(
-    "a URL that begins with https:// or http://, without a user",
+    "a URL that begins with https:// or http:// and has no user name or password",
     |raw| {
         let is_valid = |text: &String| {
             let uri: Option<hyper::Uri> = text.parse().ok();
@@ -71,7 +71,7 @@ pub(crate) const URL_PATH: ValueType<String> = such!(
 );
 
 pub(crate) const COOKIE: ValueType<String> = such!(
-    "a cookie's name: letters, digits and any of !#$%&'*+-.^_`|~",
+    "a cookie name of letters, digits and any of !#$%&'*+-.^_`|~",
     |name| name.bytes().all(is_token_char)
 );
 
@@ -86,7 +86,7 @@ pub(crate) const OPTIONAL_ADDRESS: ValueType<Option<SocketAddr>> = optional!(
 );
 
 pub(crate) const OPTIONAL_HOST: ValueType<Option<String>> = optional!(
-    "an IP address or a host name, with the port if it is not that of cluster.listen, or \"\"",
+    "an IP address or host name with an optional port (by default that of cluster.listen), or \"\"",
     |text| HostPort::parse_seed(text)
         .map(|_| text.to_owned())
         .or_invalid()
@@ -94,7 +94,7 @@ pub(crate) const OPTIONAL_HOST: ValueType<Option<String>> = optional!(
 
 pub(crate) const SEEDS: ValueType<Vec<String>> = list!(
     "a list of hosts such as [\"10.0.0.1:7946\", \"[fd00::2]:7946\", \"gw.internal\"]; the port \
-     is by default that of cluster.listen",
+     defaults to that of cluster.listen",
     |text| {
         HostPort::parse_seed(text)
             .map(|_| text.to_owned())
@@ -113,13 +113,13 @@ pub(crate) const NETWORKS: ValueType<Vec<IpNet>> = list!(
 );
 
 pub(crate) const CLIENT_IP_HEADER: ValueType<ClientIpHeader> = ValueType::text(
-    "\"auto\", or a header's name such as \"x-forwarded-for\", \"forwarded\", \"x-real-ip\" or \
-              \"cf-connecting-ip\"",
+    "\"auto\", or a header name such as \"x-forwarded-for\", \"forwarded\", \"x-real-ip\" or \
+     \"cf-connecting-ip\"",
     |raw| raw.text().and_then(ClientIpHeader::parse).or_invalid(),
 );
 
 pub(crate) const TRANSPORTS: ValueType<Transports> = ValueType {
-    allowed: "a list of \"polling\" and \"websocket\", with at least one of them",
+    allowed: "a non-empty list of \"polling\" and \"websocket\"",
     read: parse_transports,
     show: |value| {
         let names = [(value.polling, "polling"), (value.websocket, "websocket")];

@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(bucket.take_one(start), None);
         let mut now = start;
         for _ in 0..30 {
-            now = bucket.take_one(now).expect("it was the last");
+            now = bucket.take_one(now).expect("the bucket is empty");
         }
         let took = now - start;
         assert!((10_000..10_010).contains(&took.as_millis()), "{took:?}");

@@ -16,7 +16,7 @@ pub struct RoomName(Arc<str>);
 
 /// Error for a room name that is empty or too long.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a room's name has 1 to {MAX_ROOM_NAME_BYTES} bytes, {0:?} has not")]
+#[error("a room name must be 1 to {MAX_ROOM_NAME_BYTES} bytes long, but got {0:?}")]
 pub struct InvalidRoomName(
     /// The first 64 characters of the name.
     pub String,

@@ -73,7 +73,9 @@ async fn deliver(node: &LocalNode, slot: SlotNo, entry: &Entry) {
     }
     let logged = match LoggedEvent::decode(payload) {
         Ok(logged) => logged,
-        Err(error) => return tracing::error!(%error, "an event cannot be delivered"),
+        Err(error) => {
+            return tracing::error!(%error, "failed to decode a recoverable event; it was not delivered");
+        }
     };
     let part = RoomTarget {
         namespace: number,

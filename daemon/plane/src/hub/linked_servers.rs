@@ -182,13 +182,13 @@ impl Hub {
     /// clients so that they reconnect to the server.
     pub async fn yield_namespaces(&self, plane: &DataPlane) {
         if plane.handler.yield_to_linked_server().await {
-            tracing::info!("all namespaces are those of linked servers from now on");
+            tracing::info!("a server has linked; all namespaces are now handled by linked servers");
             self.query_shards(|state| state.yield_namespaces()).await;
         }
         if !plane.handler.has_linked_namespaces() {
             tracing::warn!(
                 setting = "[[namespaces]]",
-                "a backend is linked and gets no clients: say linked = true in the namespaces that it has"
+                "a server has linked but will get no clients; set linked = true in its namespaces"
             );
         }
     }

@@ -336,7 +336,7 @@ mod tests {
         let (mut order, overdue) = (EmitOrder::default(), OverdueAppends::default());
         let tx = add_append(&mut order, audience(0b01, 0));
         let no_overlap = order.wait(&overdue, audience(0b10, 1)).now_or_never();
-        assert!(no_overlap.is_some(), "nobody hears both");
+        assert!(no_overlap.is_some(), "the audiences do not overlap");
         {
             let mut waiting = pin!(order.wait(&overdue, audience(0b11, 1)));
             assert!(waiting.as_mut().now_or_never().is_none());
@@ -378,7 +378,7 @@ mod tests {
         order.wait(&overdue, all).await;
         assert_eq!(overdue.wait_timeout(), DEGRADED_WAIT_TIMEOUT);
         let again = order.wait(&overdue, all).now_or_never();
-        assert!(again.is_some(), "it is waited for once");
+        assert!(again.is_some(), "an overdue append is awaited only once");
         drop(slow);
         while overdue.wait_timeout() == DEGRADED_WAIT_TIMEOUT {
             tokio::task::yield_now().await;

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// A published emit whose commit may still be pending.
-#[must_use = "whether it was kept is known later"]
+#[must_use = "the commit may still fail"]
 pub struct PendingEmit {
     id: String,
     /// One append per recoverable room.
@@ -43,7 +43,7 @@ pub struct PendingEmit {
 }
 
 /// A delivered emit whose acknowledgements are pending.
-#[must_use = "the answers come later"]
+#[must_use = "the acknowledgements must be collected"]
 pub struct PendingAcks {
     reports: mpsc::UnboundedReceiver<AckReport>,
     /// Number of shards that deliver the emit.
@@ -264,7 +264,7 @@ impl PendingEmit {
             let done = append.committed().await.map_err(|error| match error {
                 HistoryError::Closed => EmitError::Draining,
                 HistoryError::TooLarge => {
-                    EmitError::TooLong("the event is too long to be kept".into())
+                    EmitError::TooLong("the event is too large for a recoverable room".into())
                 }
                 _ => EmitError::History(error.to_string()),
             })?;

@@ -254,7 +254,7 @@ impl<H: LinkThread> RequestHandler<H> {
         } = emit;
         let data = socket::envelope(&text).ok().map(|envelope| envelope.data);
         let Some(Ok(event)) = data.map(socket::event) else {
-            self.warn_rejected(&"it is no event");
+            self.warn_rejected(&"the emit's packet is not an event");
             return None;
         };
         let request = EmitRequest {
@@ -284,7 +284,7 @@ impl<H: LinkThread> RequestHandler<H> {
             .is_none_or(|at| at.elapsed() > WARN_INTERVAL)
         {
             self.last_warned_at = Some(Instant::now());
-            tracing::warn!(backend = &*self.server.info.name, %error, "what it asks for is refused");
+            tracing::warn!(backend = &*self.server.info.name, %error, "rejected a request from a linked server");
         }
     }
 }
@@ -292,6 +292,6 @@ impl<H: LinkThread> RequestHandler<H> {
 /// Waits for an emit's commit, and logs a failure.
 async fn log_commit_failure(pending: PendingEmit) {
     if let Err(error) = pending.committed().await {
-        tracing::warn!(%error, "an emit of a backend was not kept");
+        tracing::warn!(%error, "failed to commit a linked server's emit");
     }
 }

@@ -205,7 +205,7 @@ fn write(bytes: &mut Vec<u8>, message: &impl Serialize) {
     let mut serializer = rmp_serde::Serializer::new(bytes).with_struct_map();
     message
         .serialize(&mut serializer)
-        .expect("memory takes all, and MessagePack all of these types");
+        .expect("serializing these types to a Vec cannot fail");
 }
 
 /// Prefixes `count` encoded messages with an array header.
@@ -378,7 +378,7 @@ fn packet<'de, D: Deserializer<'de>>(deserializer: D) -> Result<message::Packet,
         type Value = message::Packet;
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a list of a text and attachments")
+            f.write_str("an array of packet text and attachments")
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<message::Packet, A::Error> {
@@ -411,7 +411,7 @@ impl<'de> Deserialize<'de> for LenientRoomName {
             type Value = String;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a room's name")
+                f.write_str("a room name")
             }
 
             fn visit_str<E>(self, text: &str) -> Result<String, E> {
@@ -568,7 +568,7 @@ mod tests {
                       \xd6\xff\0\0\0\0\x91\x01\x80\xcb\x3f\xe0\0\0\0\0\0\0";
         let messages = read(bytes).unwrap();
         let ServerRequest::Join { rooms, .. } = &messages[0] else {
-            panic!("another word");
+            panic!("expected a join");
         };
         let cut = "a\u{fffd}\u{fffd}\u{fffd}";
         assert_eq!(rooms, &[cut, "42", "null", "", "", "", "0.5"]);

@@ -214,7 +214,10 @@ mod tests {
         assert!(queue.take_resumable(limit).is_empty());
         queue.acknowledge(1);
         assert_eq!(queue.take_resumable(limit), [1]);
-        assert!(queue.take_resumable(limit).is_empty(), "it was named");
+        assert!(
+            queue.take_resumable(limit).is_empty(),
+            "a client is resumed only once"
+        );
     }
 
     #[test]
@@ -226,13 +229,13 @@ mod tests {
         }
         assert!(
             !queue.check_capacity(10, limit),
-            "they are too much together"
+            "the total exceeds the limit"
         );
         queue.take_unsent();
         queue.acknowledge(4);
         assert!(
             queue.take_resumable(limit).is_empty(),
-            "not half of it is free"
+            "the queue is still more than half full"
         );
         queue.acknowledge(1);
         assert_eq!(queue.take_resumable(limit), [10]);

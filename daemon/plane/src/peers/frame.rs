@@ -46,7 +46,7 @@ pub(crate) struct RemoteAckRequest {
 
 /// A forwarded emit is corrupt or has an unknown version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a forwarded emit is damaged or of another version")]
+#[error("the forwarded emit is corrupt or has an unknown version")]
 pub(crate) struct FrameDecodeError;
 
 /// Encodes an emit: version, flags, the optional ack request (id and milliseconds), then namespace,

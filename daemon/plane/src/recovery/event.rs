@@ -18,7 +18,7 @@ pub struct LoggedEvent {
 
 /// A log entry is corrupt or has an unknown version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the history holds an event that cannot be read")]
+#[error("an event in the history is corrupt or has an unknown version")]
 pub struct EventDecodeError;
 
 impl LoggedEvent {

@@ -22,10 +22,10 @@ pub struct SavedSocket {
 #[derive(Debug, thiserror::Error)]
 pub enum SavedSocketError {
     /// The input is empty or has an unknown version.
-    #[error("the record has an unknown format, this version knows {VERSION}")]
+    #[error("unknown recovery record version; expected {VERSION}")]
     Version,
     /// The JSON is invalid.
-    #[error("the record is damaged: {0}")]
+    #[error("corrupt recovery record: {0}")]
     Damaged(#[from] serde_json::Error),
 }
 
@@ -37,7 +37,7 @@ impl SavedSocket {
         let mut bytes = vec![VERSION];
         // Cannot fail: keys are strings, there is no custom serializer, and writes to a `Vec`
         // succeed.
-        serde_json::to_writer(&mut bytes, self).expect("what is saved is always valid JSON");
+        serde_json::to_writer(&mut bytes, self).expect("serializing a SavedSocket cannot fail");
         bytes
     }
 

@@ -327,7 +327,7 @@ impl RecoveryService {
             Err(HistoryError::RecordLost) => WriteOutcome::Lost,
             Err(HistoryError::Closed) => WriteOutcome::Failed(Reason::ShuttingDown),
             Err(error) => {
-                tracing::warn!(%error, "a recovery record could not be kept");
+                tracing::warn!(%error, "failed to write a recovery record");
                 WriteOutcome::NotCommitted { feeds }
             }
         }
@@ -354,7 +354,7 @@ impl RecoveryService {
             RecoveryOutcome::Recovered(recovered) => match build_replay(&returning, *recovered) {
                 Ok(replay) => ReadOutcome::Recovered(Box::new(replay)),
                 Err(error) => {
-                    tracing::error!(%error, "a client cannot be recovered");
+                    tracing::error!(%error, "failed to recover a client; it starts as a new one");
                     self.start_fresh(returning).await
                 }
             },

@@ -47,7 +47,7 @@ pub async fn load(store: &Store, report: &OpenReport) -> Result<StoredHistory, S
     let (node, read) = match slots.and_then(|slots| Ok((slots, roster?))) {
         Ok(read) => (node_id(store).await?, Some(read)),
         Err(error) => {
-            tracing::warn!(%error, "the history cannot be read; this node starts with none");
+            tracing::warn!(%error, "failed to load the history; starting with an empty one and a new node id");
             clear(store, keys, states).await?;
             (new_node_id(store).await?, None)
         }

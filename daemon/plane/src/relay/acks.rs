@@ -144,7 +144,7 @@ impl CollectedAcks {
 type PeerAcks = (Vec<CollectedAcks>, Vec<Arc<str>>);
 
 /// A cluster-wide emit whose acknowledgements are pending.
-#[must_use = "the answers come later"]
+#[must_use = "the acknowledgements must be collected"]
 pub struct PendingClusterAcks {
     local_acks: crate::hub::publish::PendingAcks,
     peer_acks: Option<JoinHandle<PeerAcks>>,

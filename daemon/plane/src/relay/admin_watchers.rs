@@ -75,7 +75,7 @@ impl Relay {
         if let Some(local) = self.local() {
             let done = self.socket_action(&local, target, action).await;
             if !done.unresponsive.is_empty() {
-                tracing::warn!(silent = ?done.unresponsive, "not done on all nodes");
+                tracing::warn!(silent = ?done.unresponsive, "some nodes did not confirm a socket action");
             }
         }
     }

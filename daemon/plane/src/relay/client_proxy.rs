@@ -226,7 +226,7 @@ impl Relay {
             return Err(Rejection::UnknownSid);
         }
         let (local_end, stream) = pair().map_err(|error| {
-            tracing::warn!(%error, "a carried client cannot be taken in");
+            tracing::warn!(%error, "failed to create a socket pair for a proxied WebSocket");
             Rejection::Unavailable
         })?;
         let websocket = DetachedWebSocket {

@@ -30,10 +30,12 @@ impl Relay {
                             .await;
                     } else if let Err(error) = local.hub.publish(&local, request).await.map(drop) {
                         // Only log it: the peer has already responded to the emitter.
-                        tracing::debug!(peer = %from.name, %error, "a forwarded emit was refused");
+                        tracing::debug!(peer = %from.name, %error, "rejected an emit forwarded by a peer");
                     }
                 }
-                Err(error) => tracing::warn!(peer = %from.name, %error, "not applied"),
+                Err(error) => {
+                    tracing::warn!(peer = %from.name, %error, "failed to decode an emit forwarded by a peer")
+                }
             }
         }
     }

@@ -86,7 +86,9 @@ impl Relay {
     pub(super) fn receive_server_message(&self, local: &LocalNode, bytes: &Bytes) {
         match ServerMessage::decode(bytes) {
             Some(message) => message.deliver_locally(&local.linked_servers),
-            None => tracing::warn!("a peer passed on what no backend can have said"),
+            None => {
+                tracing::warn!("failed to decode a linked server's message forwarded by a peer")
+            }
         }
     }
 }

@@ -172,7 +172,7 @@ async fn emit(local: &LocalNode, event: PresenceEvent) {
         except: Vec::new(),
         event: Event {
             name: name.to_owned(),
-            args: vec![to_raw_value(&arg).expect("it is plain JSON")],
+            args: vec![to_raw_value(&arg).expect("a JSON value always serializes")],
             attachments: Vec::new(),
         },
         volatile: false,
@@ -180,6 +180,6 @@ async fn emit(local: &LocalNode, event: PresenceEvent) {
         local: true,
     };
     if let Err(error) = local.hub.emit(local, request).await {
-        tracing::debug!(%error, "nobody was told who is there");
+        tracing::debug!(%error, "failed to emit a presence event");
     }
 }

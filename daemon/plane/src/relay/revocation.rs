@@ -9,7 +9,7 @@ use crate::{clock::now_ms, hub::LocalNode};
 
 /// Sessions that have been revoked in the local store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "neither their sockets nor the other nodes know yet"]
+#[must_use = "the sockets must still be closed and the peers notified"]
 pub struct EndedSessions {
     /// The revoked sessions that this node had; all belong to one user.
     pub sessions: Vec<Session>,
@@ -42,7 +42,7 @@ impl Relay {
             match store.revoke(revocation, now_ms()).await {
                 Ok(ended) => count += close_sockets(local, ended).await,
                 Err(error) => {
-                    tracing::warn!(%error, "sessions that a peer ended could not be ended");
+                    tracing::warn!(%error, "failed to store a peer's session revocation");
                     return None;
                 }
             }

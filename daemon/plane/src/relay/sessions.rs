@@ -47,7 +47,7 @@ pub enum SessionLookupError {
     #[error("MongoDB: {0}")]
     Mongo(String),
     /// Too many lookups are in flight.
-    #[error("too many sessions are being asked for")]
+    #[error("too many session lookups are in flight")]
     Busy,
 }
 
@@ -144,7 +144,7 @@ impl Relay {
     /// Stores a session pushed by a peer whose release does not replicate.
     pub(super) async fn receive_session(&self, session: Session) {
         if let Err(error) = self.store_peer_session(session).await {
-            tracing::warn!(%error, "a peer's session could not be kept");
+            tracing::warn!(%error, "failed to store a peer's session");
         }
     }
 
@@ -201,7 +201,7 @@ impl Relay {
         let (tx, lookup) = watch::channel(None);
         let id: Arc<str> = id.into();
         in_flight.insert(id.clone(), lookup.clone());
-        tracing::debug!("asking the peers for a session");
+        tracing::debug!("looking up a session on peers");
         let relay = self.clone();
         tokio::spawn(async move {
             let result = relay.query_peers_for_session(&id).await;

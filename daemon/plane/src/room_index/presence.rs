@@ -149,7 +149,7 @@ mod tests {
                 return;
             }
         }
-        panic!("there is no end to it");
+        panic!("presence sync did not finish");
     }
 
     proptest! {

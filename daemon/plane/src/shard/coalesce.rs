@@ -190,7 +190,10 @@ mod tests {
     fn batch_is_bounded_in_bytes() {
         let mut batch = EmitBatch::default();
         let long = format!("\"{}\"", "x".repeat(MAX_BATCH_BYTES * 2 / 3));
-        assert!(batch.add(&live("a", &long)), "one alone may be longer");
+        assert!(
+            batch.add(&live("a", &long)),
+            "the first emit is always accepted"
+        );
         assert!(!batch.add(&live("a", &long)));
     }
 

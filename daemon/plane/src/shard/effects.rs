@@ -43,7 +43,7 @@ impl ShardState {
                         self.notify_room_change(key, &room, true);
                     }
                     Ok(_) => {}
-                    Err(error) => tracing::warn!(%error, "a client was not put into a room"),
+                    Err(error) => tracing::warn!(%error, "failed to join a socket to a room"),
                 },
                 Effect::Leave(room) => {
                     if self.leave_after_commit(key, &room) {
@@ -184,7 +184,7 @@ impl ShardState {
 
     fn broadcast(&mut self, request: EmitRequest) {
         if self.plane.emits.try_send(request).is_err() {
-            tracing::warn!("handlers emit faster than the plane takes it; an emit was dropped");
+            tracing::warn!("the handlers' emit queue is full; an emit was dropped");
         }
     }
 

@@ -316,7 +316,7 @@ impl ShardState {
     /// Handles a packet that a server sends to a client.
     fn handle_server_packet(&mut self, key: ConnectionKey, packet: Packet, volatile: bool) {
         let Ok(envelope) = socket::envelope(&packet.text) else {
-            return tracing::warn!("a backend sent what is no packet");
+            return tracing::warn!("ignored an invalid packet from a linked server");
         };
         let Some(index) = self.socket_in(key, envelope.namespace) else {
             return self.reject_stale_connect(key, &envelope);

@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(
             rooms.join(1, &name("a"), 3),
             JoinOutcome::FirstMember,
-            "namespaces are apart"
+            "namespaces are independent"
         );
         assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::Removed);
         assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::NotMember);

@@ -120,7 +120,7 @@ pub fn spawn(
     std::thread::Builder::new()
         .name(format!("shard-{index}"))
         .spawn(move || {
-            let runtime = runtime(index, parked_state).expect("a runtime can be made at start");
+            let runtime = runtime(index, parked_state).expect("failed to build a shard's runtime");
             // Run the loop as a task: the `block_on` future is woken through the kernel, even from
             // its own thread.
             let ended = runtime.block_on(async move {
@@ -154,7 +154,7 @@ fn runtime(index: usize, parked_state: Arc<ParkedState>) -> std::io::Result<Loca
 
 /// Exits the process for a quick restart, because the shard's clients would otherwise hang.
 fn exit_after_panic(index: usize) -> ! {
-    tracing::error!(index, "a shard has panicked; the process ends");
+    tracing::error!(index, "a shard panicked; exiting");
     std::process::exit(EX_SOFTWARE)
 }
 

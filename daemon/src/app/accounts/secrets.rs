@@ -53,7 +53,7 @@ pub(super) async fn load_keyring(store: &Store) -> Result<Keyring, StoreError> {
     if secrets.is_empty() {
         secrets.push(random::bytes::<32>().to_vec());
     }
-    Ok(Keyring::generated(secrets).expect("one secret makes a ring"))
+    Ok(Keyring::generated(secrets).expect("there is at least one secret"))
 }
 
 fn fingerprint(secret: &[u8]) -> String {

@@ -81,7 +81,7 @@ impl AccountKind {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
     /// The route does not exist.
-    #[error("there is no {0}")]
+    #[error("no such route: {0}")]
     NotFound(String),
     /// The body does not have the expected shape.
     #[error("the body must be {0}")]

@@ -216,7 +216,11 @@ mod tests {
             );
             now += wait * 1000;
             let result = lockouts.try_attempt("root", remote_ip(now as u32 + 101), now - 1);
-            assert_eq!(seconds(result), Some(1), "it has to wait to the end");
+            assert_eq!(
+                seconds(result),
+                Some(1),
+                "the lockout lasts for the full backoff"
+            );
             assert_eq!(
                 lockouts.try_attempt("root", remote_ip(now as u32 + 102), now),
                 Ok(())

@@ -206,7 +206,10 @@ mod tests {
         let tokens: Vec<_> = (0..MAX_SESSIONS_PER_ADMIN as u64 + 1)
             .map(|now| sessions.open("root", now).token)
             .collect();
-        assert!(sessions.find(&tokens[0], 9).is_none(), "the oldest went");
+        assert!(
+            sessions.find(&tokens[0], 9).is_none(),
+            "the oldest session is evicted"
+        );
         assert!(sessions.find(&tokens[1], 9).is_some());
         assert_eq!(sessions.end_all("root"), MAX_SESSIONS_PER_ADMIN);
         assert!(sessions.find(&tokens[MAX_SESSIONS_PER_ADMIN], 9).is_none());

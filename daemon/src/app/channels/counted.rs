@@ -105,7 +105,7 @@ mod tests {
         assert!(!counted.claim(&socket, &room, 2));
         assert!(
             !counted.cancel_claim(&socket, &room, 1),
-            "the second relies on it"
+            "the second claim is still pending"
         );
         assert!(counted.cancel_claim(&socket, &room, 2));
         assert!(!counted.cancel_claim(&socket, &room, 2));
@@ -115,12 +115,12 @@ mod tests {
         assert!(!counted.claim(&socket, &room, 4));
         assert!(
             !counted.cancel_claim(&socket, &room, 4),
-            "it was granted before"
+            "already confirmed"
         );
         assert!(counted.remove(&socket, &room));
 
         assert!(counted.claim(&socket, &room, 5));
-        assert!(counted.remove(&socket, &room), "it was left meanwhile");
+        assert!(counted.remove(&socket, &room), "unsubscribed while pending");
         counted.confirm_claim(&socket, &room, 5);
         assert!(counted.add(&socket, &room));
         assert_eq!(counted.clear(&socket), [room]);

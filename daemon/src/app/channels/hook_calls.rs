@@ -227,7 +227,7 @@ fn hook_rejection(refused: HookRejection) -> EventError {
 fn hook_unavailable(error: &HookError) -> EventError {
     let message = match error {
         HookError::Timeout => {
-            "the application did not answer in time; what became of this is not known"
+            "the application did not respond in time; the event may or may not have been processed"
         }
         _ => "the application cannot be reached now; try again",
     };
@@ -237,6 +237,6 @@ fn hook_unavailable(error: &HookError) -> EventError {
 fn hook_queue_full(_: QueueFull) -> EventError {
     EventError::new(
         "unavailable",
-        "too many events wait for the application; try again",
+        "too many events are queued for the application; try again",
     )
 }

@@ -98,7 +98,8 @@ impl LinkedNamespaces {
                 return false;
             };
             if let Err(error) = defaults.store.put_meta(WAS_LINKED_META_KEY, vec![1]).await {
-                tracing::warn!(%error, "the next run will not know that a backend was linked");
+                tracing::warn!(%error, "failed to record that a server was linked; after a restart, clients that \
+                     connect before it may be rejected");
             }
             true
         })

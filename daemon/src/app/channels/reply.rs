@@ -32,7 +32,7 @@ pub(super) fn with_field(reply: &SubscribeReply, name: &str, value: &RawValue) -
     let mut text = to_raw_json(reply).get().to_owned();
     text.pop();
     text.extend([",\"", name, "\":", value.get(), "}"]);
-    RawValue::from_string(text).expect("it is put together from JSON")
+    RawValue::from_string(text).expect("the concatenated parts are valid JSON")
 }
 
 /// Builds the acknowledgement of a failed event.
@@ -41,12 +41,12 @@ pub(super) fn error_reply(failure: &EventError) -> Box<RawValue> {
 }
 
 pub(super) fn to_raw_json(value: &impl Serialize) -> Box<RawValue> {
-    serde_json::value::to_raw_value(value).expect("answers have string keys only")
+    serde_json::value::to_raw_value(value).expect("replies have only string keys")
 }
 
 /// Builds the `error` event for a client that requested no acknowledgement.
 pub(super) fn error_event(failure: &EventError) -> Event {
-    let arg = serde_json::value::to_raw_value(failure).expect("a failure is plain JSON");
+    let arg = serde_json::value::to_raw_value(failure).expect("an event error serializes to JSON");
     Event {
         name: ERROR_EVENT.to_owned(),
         args: vec![arg],

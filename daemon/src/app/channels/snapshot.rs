@@ -74,9 +74,9 @@ impl SnapshotReader {
             true => tracing::warn!(
                 collection,
                 %error,
-                "the user in mongodb.uri may not read this collection: it needs the right to find"
+                "the user in mongodb.uri may not read this collection; grant it the find privilege"
             ),
-            false => tracing::debug!(collection, %error, "not read"),
+            false => tracing::debug!(collection, %error, "failed to read the collection"),
         }
     }
 
@@ -213,7 +213,7 @@ fn documents_to_json(documents: Vec<String>, single: bool) -> String {
 }
 
 fn to_json_object(all: &[(String, String)]) -> Box<RawValue> {
-    let name = |name: &str| serde_json::to_string(name).expect("texts are JSON");
+    let name = |name: &str| serde_json::to_string(name).expect("strings serialize to JSON");
     let members: Vec<_> = all
         .iter()
         .map(|(value, text)| format!("{}:{text}", name(value)))
@@ -222,7 +222,7 @@ fn to_json_object(all: &[(String, String)]) -> Box<RawValue> {
 }
 
 fn raw(text: String) -> Box<RawValue> {
-    RawValue::from_string(text).expect("it is put together from JSON")
+    RawValue::from_string(text).expect("the concatenated parts are valid JSON")
 }
 
 fn to_event_error(snapshots: &SnapshotReader, find: &FindQuery, error: &FindError) -> EventError {

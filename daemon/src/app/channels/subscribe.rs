@@ -227,7 +227,7 @@ impl Channels {
 
 /// Returns the error for a channel that a reload removed while a request was pending.
 pub(super) fn channel_removed(channel: &str) -> EventError {
-    let message = format!("there is no channel {channel:?} any more");
+    let message = format!("channel {channel:?} no longer exists");
     EventError::new("unknown_event", message)
 }
 

@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(reads.load(SeqCst), 1);
         go.notify_one();
         assert_eq!(request().await, Ok(None));
-        assert_eq!(reads.load(SeqCst), 2, "the next one reads anew");
+        assert_eq!(reads.load(SeqCst), 2, "a later call starts a new read");
     }
 
     #[tokio::test]

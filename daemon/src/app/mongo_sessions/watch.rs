@@ -53,7 +53,7 @@ impl MongoSessionCache {
             match self.follow_change_stream(hub, resume_token.take()).await {
                 (_, SessionWatchError::HistoryLost) => {}
                 (at, SessionWatchError::Mongo(error)) => {
-                    tracing::debug!(%error, "the change stream of sessions broke");
+                    tracing::debug!(%error, "session change stream failed");
                     // After a bulk write, resuming may time out every time. Opening a new stream
                     // and scanning all sessions is faster.
                     resume_token = at.filter(|_| !matches!(error, MongoError::Timeout(_)));
@@ -96,7 +96,7 @@ impl MongoSessionCache {
                     self.0.streaming_since_ms.store(0, Relaxed);
                     if last_scan_at.elapsed() >= self.0.ttls.recheck {
                         last_scan_at = Instant::now();
-                        let reason = "most members of the replica set lag behind".to_owned();
+                        let reason = "a majority of the replica set is lagging".to_owned();
                         self.poll_once(hub, reason).await;
                     }
                 }
@@ -328,7 +328,7 @@ impl MongoSessionCache {
             // Connected clients stay, as during a MongoDB outage; new ones are checked again.
             Err(error) => {
                 let reason = error.message;
-                tracing::warn!(reason, "a session that changed could not be read");
+                tracing::warn!(reason, "failed to read a changed session from MongoDB");
                 !error.is_transient
             }
         }
@@ -349,7 +349,7 @@ impl MongoSessionCache {
 
     fn log_store_error(&self, result: Result<(), tidings_storage::StoreError>) {
         if let Err(error) = result {
-            tracing::warn!(%error, "a change of a session could not be kept");
+            tracing::warn!(%error, "failed to update a cached MongoDB session in the store");
         }
     }
 

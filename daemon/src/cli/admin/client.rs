@@ -36,7 +36,7 @@ pub(super) struct Client {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
     /// No daemon is listening, so the store may be opened directly.
-    #[error("no daemon listens on {}", .0.display())]
+    #[error("no daemon is listening on {}", .0.display())]
     NotRunning(PathBuf),
     /// Connecting to the socket failed.
     #[error("cannot connect to {}: {error}{}", socket.display(), permission_hint(error))]
@@ -103,11 +103,11 @@ impl Client {
             .uri(path)
             .header(HOST, "tidings")
             .body(Full::default())
-            .expect("the path is legal");
+            .expect("the path is valid");
         let timed_out = || {
             no_response(
                 &self.socket,
-                &format!("no answer within {REQUEST_TIMEOUT:?}"),
+                &format!("timed out after {REQUEST_TIMEOUT:?}"),
             )
         };
         let response =
@@ -144,7 +144,7 @@ impl Client {
         let (status, body) = exchange.map_err(|_| {
             no_response(
                 &self.socket,
-                &format!("no answer within {REQUEST_TIMEOUT:?}"),
+                &format!("timed out after {REQUEST_TIMEOUT:?}"),
             )
         })??;
         let json = serde_json::from_slice(&body).unwrap_or(Value::Null);
@@ -168,7 +168,7 @@ impl Client {
             .header(HOST, "tidings")
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(body))
-            .expect("escaped paths are legal");
+            .expect("escaped paths are valid");
         let response = self.requests.send_request(request).await;
         let response = response.map_err(|error| no_response(&self.socket, &error))?;
         let status = response.status();
@@ -184,7 +184,7 @@ fn rejection(status: StatusCode, json: &Value) -> ClientError {
     let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
     ClientError::Rejected {
         code: field("code").unwrap_or_else(|| status.as_str().to_owned()),
-        message: field("message").unwrap_or_else(|| format!("the daemon answered {status}")),
+        message: field("message").unwrap_or_else(|| format!("the daemon responded with {status}")),
     }
 }
 

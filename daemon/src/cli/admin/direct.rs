@@ -32,7 +32,8 @@ pub(super) struct DirectStore {
 pub(crate) enum DirectError {
     /// The data directory does not exist.
     #[error(
-        "no daemon runs and there is no folder {0}; name the node's with --config or --data-dir"
+        "no daemon is running and the data directory {0} does not exist; select the node with \
+         --config or --data-dir"
     )]
     NoDataDir(String),
     /// The caller is root and would create files that the daemon's user cannot read.

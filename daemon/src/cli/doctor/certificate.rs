@@ -21,7 +21,7 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
         let stored = stored_status(&config.acme, &config.node.data_dir);
         return vec![assess_acme(&stored, context.node.is_running(), context.now)];
     }
-    vec![Finding::ok(TOPIC, "none is configured: plain HTTP")]
+    vec![Finding::ok(TOPIC, "not configured; serving plain HTTP")]
 }
 
 fn check_files(files: &TlsPaths, now: i64) -> Vec<Finding> {
@@ -32,15 +32,18 @@ fn check_files(files: &TlsPaths, now: i64) -> Vec<Finding> {
             assess_lifetime(
                 lifetime,
                 now,
-                "renew it; the node shows new files by itself",
+                "renew the certificate; the node picks up new files automatically",
             )
         }
         Err(error) => {
             let advice = match error {
-                TlsError::Version(_) => "make it with extensions, such as subjectAltName",
-                TlsError::KeyType(_) => "make a new key, and a certificate for it",
-TlsError::File { .. } | TlsError::Mismatch | TlsError::InvalidPair(_) => {
-                    "see that both files are PEM, belong together and can be read by the node's user"
+                TlsError::Version(_) => {
+                    "reissue the certificate with X.509 v3 extensions, such as subjectAltName"
+                }
+                TlsError::KeyType(_) => "generate a new key and a certificate for it",
+                TlsError::File { .. } | TlsError::Mismatch | TlsError::InvalidPair(_) => {
+                    "check that both files are PEM, match each other and are readable by the \
+                     node's user"
                 }
             };
             Finding::problem(TOPIC, error.to_string()).with_advice(advice)
@@ -48,7 +51,7 @@ TlsError::File { .. } | TlsError::Mismatch | TlsError::InvalidPair(_) => {
     });
     if let Some(mode) = world_accessible_mode(&files.key) {
         let key = files.key.display();
-        let message = format!("everybody may read tls.key = {key} (mode {mode:o})");
+        let message = format!("tls.key = {key} is accessible to all users (mode {mode:o})");
         findings.push(Finding::warning(TOPIC, message).with_advice(format!("chmod o-rwx {key}")));
     }
     findings
@@ -71,23 +74,23 @@ fn assess_lifetime(lifetime: Option<Validity>, now: i64, advice: &str) -> Findin
         },
     ) = lifetime
     else {
-        return Finding::warning(TOPIC, "when it ends cannot be read")
-            .with_advice("see what openssl x509 -noout -dates says of it");
+        return Finding::warning(TOPIC, "cannot read the expiry date")
+            .with_advice("inspect the certificate with openssl x509 -noout -dates");
     };
     if now < not_before {
         return Finding::problem(
             TOPIC,
-            format!("it is valid only from {}", format_time(not_before)),
+            format!("not valid before {}", format_time(not_before)),
         )
-        .with_advice("see whether the clock is right; clients refuse it until then");
+        .with_advice("check the system clock; clients reject the certificate until then");
     }
     match not_after - now {
         left if left < 0 => {
-            Finding::problem(TOPIC, format!("it ended at {}", format_time(not_after)))
+            Finding::problem(TOPIC, format!("expired at {}", format_time(not_after)))
                 .with_advice(advice)
         }
         _ if lifetime.expires_soon(now) => {
-            Finding::warning(TOPIC, format!("it ends at {}", format_time(not_after)))
+            Finding::warning(TOPIC, format!("expires at {}", format_time(not_after)))
                 .with_advice(advice)
         }
         _ => Finding::ok(TOPIC, format!("valid until {}", format_time(not_after))),
@@ -95,36 +98,36 @@ fn assess_lifetime(lifetime: Option<Validity>, now: i64, advice: &str) -> Findin
 }
 
 fn assess_acme(stored: &StoredStatus, is_running: bool, now: i64) -> Finding {
-    let advice = "the CA must reach this node at port 443 of each of acme.domains; the log says why it \
-                  cannot. Then: tidings reload";
+    let advice = "the CA must be able to reach this node on port 443 of every name in acme.domains; see \
+         the log for the cause, fix it and run tidings reload";
     if let Some(error) = &stored.certificate_error {
-        let message = format!("the one that the CA has given cannot be used: {error}");
-        return Finding::warning(TOPIC, message).with_advice("the node asks for another one");
+        let message = format!("the stored ACME certificate cannot be used: {error}");
+        return Finding::warning(TOPIC, message).with_advice("the node will order a new one");
     }
     let failures = stored.failures;
     if let Some(pending) = stored.pending_order {
-        let waiting = format!("the node waits for {pending}");
+        let waiting = format!("waiting for {pending}");
         let Some(lifetime) = stored.lifetime else {
             let found = Finding::warning(TOPIC, format!("none yet: {waiting}"));
             return found.with_advice(match pending.is_validated {
-                true => "it is fetched once it is there; if that takes long, ask the CA",
+                true => "the node fetches it once it is issued; if that takes long, contact the CA",
                 false => advice,
             });
         };
         let mut found = assess_lifetime(Some(lifetime), now, advice);
-        found.message = format!("{}; the next is ordered: {waiting}", found.message);
+        found.message = format!("{}; renewal in progress: {waiting}", found.message);
         return found;
     }
     match stored.lifetime {
         None if failures > 0 => {
-            let message = format!("none yet: the CA was asked {failures} times in vain");
+            let message = format!("none yet: {failures} attempts to obtain one have failed");
             Finding::problem(TOPIC, message).with_advice(advice)
         }
         None if is_running => Finding::warning(TOPIC, "none yet").with_advice(advice),
-        None => Finding::ok(TOPIC, "none yet: the node asks the CA when it starts"),
+        None => Finding::ok(TOPIC, "none yet: the node will order one when it starts"),
         Some(lifetime) if failures > 0 => {
             let mut found = assess_lifetime(Some(lifetime), now, advice);
-            found.message = format!("{}; renewed {failures} times in vain", found.message);
+            found.message = format!("{}; renewal has failed {failures} times", found.message);
             if found.severity == super::Severity::Ok {
                 found = Finding::warning(TOPIC, found.message).with_advice(advice);
             }
@@ -201,13 +204,13 @@ mod tests {
         assert_eq!(none.severity, Severity::Warning);
         assert_eq!(
             none.message,
-            "none yet: the node waits for the CA to issue the certificate ordered at \
+            "none yet: waiting for the CA to issue the certificate ordered at \
              1970-01-10T00:00:00.000Z"
         );
         let next = assess(until(100 * DAY), false);
         assert_eq!(next.severity, Severity::Ok);
         assert!(
-            next.message.contains("to see that the domains lead here"),
+            next.message.contains("to validate the domains"),
             "{}",
             next.message
         );

@@ -26,24 +26,31 @@ const MAX_CLOCK_SKEW_SECS: i64 = 5;
 pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
     let cluster = &context.config.cluster;
     let Some(source) = &cluster.key else {
-        return vec![Finding::ok(TOPIC, "none is configured: this node is alone")];
+        return vec![Finding::ok(
+            TOPIC,
+            "not configured; this is a standalone node",
+        )];
     };
     let key = match source.read() {
         Ok(key) => key,
         Err(error) => {
             return vec![
-                Finding::problem(TOPIC, format!("cluster.key = {source}: {error}"))
-                    .with_advice("copy it from another node, or make one: tidings cluster key"),
+                Finding::problem(TOPIC, format!("cluster.key = {source}: {error}")).with_advice(
+                    "copy the key from another node, or create one with tidings cluster key",
+                ),
             ];
         }
     };
     let mut findings = vec![match source {
         KeySource::File(path) => assess_key_file(path),
-        KeySource::Inline(_) => Finding::ok(TOPIC, "the key in the settings can be used"),
+        KeySource::Inline(_) => Finding::ok(TOPIC, "the inline key is valid"),
     }];
     findings.extend(context.node.report().into_iter().flat_map(assess_report));
     if cluster.seeds.is_empty() {
-        findings.push(Finding::ok(TOPIC, "it has no seeds: others come to it"));
+        findings.push(Finding::ok(
+            TOPIC,
+            "no seeds are configured; other nodes must connect to this one",
+        ));
     }
     let reached = cluster
         .seeds
@@ -61,7 +68,7 @@ fn assess_report(report: &serde_json::Value) -> Vec<Finding> {
     };
     let not_joined = strings("joinProblems").map(|cause| {
         Finding::problem(TOPIC, format!("the node has not joined: {cause}"))
-            .with_advice("it keeps trying, and is ready once it has met another node")
+            .with_advice("the node keeps retrying and becomes ready once it reaches another node")
     });
     let faults = strings("reasons").filter_map(|reason| match reason {
         "no_quorum" => Some(
@@ -72,15 +79,15 @@ fn assess_report(report: &serde_json::Value) -> Vec<Finding> {
             .with_advice("start or replace the missing nodes, repair the network between them, or lower cluster.size"),
         ),
         "events_not_kept" => Some(
-            Finding::problem(TOPIC, "recoverable events are not kept")
-                .with_advice("tidings cluster slots shows which nodes are away; see the disk, too"),
+            Finding::problem(TOPIC, "recoverable events are not being committed")
+                .with_advice("run tidings cluster slots to see which nodes are away, and check the disk"),
         ),
         "peer_unreachable" => Some(
             Finding::problem(
                 TOPIC,
                 "a peer is alive, but has no link to or from this node",
             )
-            .with_advice("tidings cluster status shows which; UDP must pass both ways"),
+            .with_advice("run tidings cluster status to see which peer; UDP must be open in both directions"),
         ),
         _ => None,
     });
@@ -93,13 +100,13 @@ fn assess_key_file(path: &Path) -> Finding {
         .metadata()
         .map_or(0, |metadata| metadata.mode() & 0o777);
     match mode & 0o007 {
-        0 => Finding::ok(TOPIC, format!("the key {label} can be read")),
+        0 => Finding::ok(TOPIC, format!("the key {label} is readable")),
         _ => Finding::warning(
             TOPIC,
-            format!("everybody may read the key {label} (mode {mode:o})"),
+            format!("the key {label} is accessible to all users (mode {mode:o})"),
         )
         .with_advice(format!(
-            "chmod o-rwx {label}; if others may have it, make a new one"
+            "chmod o-rwx {label}; if it may have leaked, create a new key"
         )),
     }
 }
@@ -129,7 +136,7 @@ async fn check_seed(context: &CheckContext, key: &ClusterKey, seed: &str) -> Vec
 
 fn unresolved_seed(seed: &str, error: &str) -> Finding {
     Finding::problem(TOPIC, format!("{seed} does not resolve: {error}"))
-        .with_advice("see cluster.seeds and this machine's name servers")
+        .with_advice("check cluster.seeds and this machine's DNS configuration")
 }
 
 fn assess_probe(
@@ -146,7 +153,7 @@ fn assess_probe(
         Ok(reached) if reached.protocol != PROTOCOL_VERSION => Finding::problem(
             TOPIC,
             format!(
-                "{label} speaks version {} of the cluster's protocol, not {PROTOCOL_VERSION}",
+                "{label} uses cluster protocol version {}, but this node uses {PROTOCOL_VERSION}",
                 reached.protocol
             ),
         )
@@ -157,13 +164,16 @@ fn assess_probe(
                 .as_deref()
                 .and_then(certificate_issued_at);
             match skew.map_or(0, |issued_at| min_clock_skew(issued_at, now)) {
-                0 => Finding::ok(TOPIC, format!("{label} answers")),
+                0 => Finding::ok(TOPIC, format!("{label} is reachable")),
                 skew => Finding::warning(
                     TOPIC,
-                    format!("{label} answers; its clock and this one are at least {skew} s apart"),
+                    format!(
+                        "{label} is reachable, but its clock differs from this one by at least \
+                         {skew} s"
+                    ),
                 )
                 .with_advice(
-                    "keep the clocks of all nodes right: timedatectl set-ntp true, or chrony",
+                    "synchronize the clocks of all nodes: timedatectl set-ntp true, or chrony",
                 ),
             }
         }

@@ -17,8 +17,8 @@ const DISK_TOPIC: &str = "disk";
 const STORE_TOPIC: &str = "store";
 
 /// Advice for a stuck or failed store.
-const RESTART_ADVICE: &str = "the node ends by itself and is started anew, unless its disk does not work: \
-                       see dmesg and mount; docs/trouble.md, When storage does not work";
+const RESTART_ADVICE: &str = "the node exits and is restarted automatically, unless the disk itself is failing; check \
+     dmesg and mount, and see docs/trouble.md, When storage does not work";
 
 /// Free space below which the store rejects writes; see `StoreConfig`.
 const MIN_FREE_BYTES: u64 = 64 << 20;
@@ -31,7 +31,10 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let message = format!("{} is not there; the first start makes it", path.display());
+            let message = format!(
+                "{} does not exist; it is created at the first start",
+                path.display()
+            );
             let ancestor = path.ancestors().skip(1).find(|ancestor| ancestor.exists());
             let mut findings = vec![Finding::ok(DATA_DIR_TOPIC, message)];
             findings.extend(ancestor.and_then(check_disk));
@@ -49,16 +52,16 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
 
 fn unusable(path: &Path, reason: &str) -> Finding {
     Finding::problem(DATA_DIR_TOPIC, format!("{}: {reason}", path.display()))
-        .with_advice("node.data_dir must be a folder of the node's user")
+        .with_advice("node.data_dir must be a directory owned by the node's user")
 }
 
 fn assess_permissions(path: &Path, metadata: &Metadata) -> Finding {
     if !metadata.is_dir() {
-        return unusable(path, "it is no folder");
+        return unusable(path, "not a directory");
     }
     if access(path, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err() {
         let reason = format!(
-            "this user may not write there; it is of user {}",
+            "not writable by this user; it is owned by uid {}",
             metadata.uid()
         );
         return unusable(path, &reason);
@@ -68,7 +71,7 @@ fn assess_permissions(path: &Path, metadata: &Metadata) -> Finding {
     if mode & 0o022 != 0 {
         return Finding::warning(
             DATA_DIR_TOPIC,
-            format!("others may write to {label} (mode {mode:o})"),
+            format!("{label} is writable by other users (mode {mode:o})"),
         )
         .with_advice(format!("chmod go-w {label}"));
     }
@@ -77,7 +80,7 @@ fn assess_permissions(path: &Path, metadata: &Metadata) -> Finding {
     if open != 0 && mode & 0o077 != 0 {
         let store = path.join("store");
         let message = format!(
-            "others may look into {}, which holds secrets",
+            "{} contains secrets and is accessible to other users",
             store.display()
         );
         return Finding::warning(DATA_DIR_TOPIC, message)
@@ -86,9 +89,12 @@ fn assess_permissions(path: &Path, metadata: &Metadata) -> Finding {
     if metadata.uid() != rustix::process::geteuid().as_raw()
         && !rustix::process::geteuid().is_root()
     {
-        let message = format!("{label} is of user {}, not of this one", metadata.uid());
+        let message = format!(
+            "{label} is owned by uid {}, not by this user",
+            metadata.uid()
+        );
         return Finding::warning(DATA_DIR_TOPIC, message)
-            .with_advice("run the node, and this, as its owner");
+            .with_advice("run the node and this command as the directory's owner");
     }
     Finding::ok(DATA_DIR_TOPIC, format!("{label}, mode {mode:o}"))
 }
@@ -104,34 +110,38 @@ fn check_disk(path: &Path) -> Option<Finding> {
 const RISKY_FILESYSTEMS: [(&[(u64, &str)], &str); 4] = [
     (
         &[(0x6969, "NFS"), (0xff53_4d42, "CIFS"), (0xfe53_4d42, "SMB")],
-        "its locks and its writes are not to be relied on",
+        "its locking and write durability are unreliable",
     ),
     (
         &[(0x6573_5546, "FUSE")],
-        "its writes may not be on a disk when it says so",
+        "it may report writes as durable before they are",
     ),
     (
         &[(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs")],
-        "it is gone with the machine's next start",
+        "the data is lost at the next reboot",
     ),
-    (&[(0x794c_7630, "overlay")], "it is gone with the container"),
+    (
+        &[(0x794c_7630, "overlay")],
+        "the data is lost when the container is removed",
+    ),
 ];
 
 fn assess_disk(free: u64, kind: u64) -> Finding {
     let label = format!("{} MiB free", free >> 20);
     if free < MIN_FREE_BYTES {
         return Finding::problem(DISK_TOPIC, format!("{label}: nothing can be stored"))
-            .with_advice("make room; docs/trouble.md, A full disk");
+            .with_advice("free up space; see docs/trouble.md, A full disk");
     }
     let mut kinds = RISKY_FILESYSTEMS
         .iter()
         .flat_map(|(kinds, reason)| kinds.iter().map(move |it| (it, reason)));
     if let Some(((_, name), reason)) = kinds.find(|((number, _), _)| *number == kind) {
         return Finding::warning(DISK_TOPIC, format!("node.data_dir is on {name}: {reason}"))
-            .with_advice("use a folder on a local disk, or a volume of one");
+            .with_advice("use a directory or volume on a local disk");
     }
     if free < LOW_FREE_BYTES {
-        return Finding::warning(DISK_TOPIC, label).with_advice("make room before it is full");
+        return Finding::warning(DISK_TOPIC, label)
+            .with_advice("free up space before the disk is full");
     }
     Finding::ok(DISK_TOPIC, label)
 }
@@ -148,16 +158,16 @@ fn check_store(
         let storage = &report["storage"];
         let message = storage["message"].as_str().unwrap_or_default();
         return match storage["status"].as_str() {
-            Some("ok") => Finding::ok(STORE_TOPIC, "the node says that it is well"),
+            Some("ok") => Finding::ok(STORE_TOPIC, "the node reports it as healthy"),
             Some("degraded") => Finding::warning(STORE_TOPIC, message)
-                .with_advice("docs/trouble.md, A full disk and A damaged store"),
+                .with_advice("see docs/trouble.md, A full disk and A damaged store"),
             Some("stuck") => Finding::problem(STORE_TOPIC, message).with_advice(RESTART_ADVICE),
             _ => Finding::problem(STORE_TOPIC, format!("failed: {message}"))
                 .with_advice(RESTART_ADVICE),
         };
     }
     match inspection {
-        Ok(_) if context.node.is_running() => Finding::ok(STORE_TOPIC, "a node has it open"),
+        Ok(_) if context.node.is_running() => Finding::ok(STORE_TOPIC, "in use by a running node"),
         Ok(inspection) => assess_store(inspection),
         Err(error) => Finding::problem(STORE_TOPIC, error.to_string())
             .with_advice("run this as the node's user"),
@@ -166,19 +176,29 @@ fn check_store(
 
 fn assess_store(inspection: &StoreInspection) -> Finding {
     if inspection.is_corrupt {
-        return Finding::problem(STORE_TOPIC, "damage was found and is not repaired").with_advice(
-            "the next start goes on with it; else tidings restore. docs/trouble.md, A damaged \
-             store",
+        return Finding::problem(
+            STORE_TOPIC,
+            "corruption was detected and has not been repaired",
+        )
+        .with_advice(
+            "the next start resumes the repair; if that fails, use tidings restore; see \
+             docs/trouble.md, A damaged store",
         );
     }
     if !inspection.exists {
-        return Finding::ok(STORE_TOPIC, "there is none; the first start makes it");
+        return Finding::ok(
+            STORE_TOPIC,
+            "does not exist; it is created at the first start",
+        );
     }
     if !inspection.closed_cleanly {
-        return Finding::warning(STORE_TOPIC, "the last run did not close it")
-            .with_advice("the next start checks it; see why the last one ended");
+        return Finding::warning(STORE_TOPIC, "not closed cleanly by the last run")
+            .with_advice("the next start verifies it; find out why the last run ended");
     }
-    Finding::ok(STORE_TOPIC, "the last run closed it; each start checks it")
+    Finding::ok(
+        STORE_TOPIC,
+        "closed cleanly by the last run; it is verified at every start",
+    )
 }
 
 /// Reports leftovers next to the store: copies of a damaged store and interrupted restores.
@@ -186,15 +206,16 @@ fn check_leftovers(inspection: &StoreInspection) -> Vec<Finding> {
     let mut findings = Vec::new();
     if inspection.corrupt_copies > 0 {
         let message = format!(
-            "{} copies of a damaged store lie beside it",
+            "found {} copies of a damaged store next to it",
             inspection.corrupt_copies
         );
-        let advice = "see the log of that time and the disk's health; remove them if all is well";
+        let advice =
+            "check the log from that time and the disk's health, then delete them if all is well";
         findings.push(Finding::warning(STORE_TOPIC, message).with_advice(advice));
     }
     if let Some(path) = &inspection.restore_dir {
-        let message = format!("{} is what a restore has written so far", path.display());
-        let advice = "if none runs now it was killed: remove it, and restore again";
+        let message = format!("{} is a partially written restore", path.display());
+        let advice = "if no restore is running, it was interrupted; delete it and restore again";
         findings.push(Finding::warning(STORE_TOPIC, message).with_advice(advice));
     }
     findings

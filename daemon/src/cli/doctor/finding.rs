@@ -82,7 +82,7 @@ pub(super) fn format_report(findings: &[Finding]) -> String {
         let advice = advice.as_ref().map(|it| format!(" → {it}"));
         let advice = advice.unwrap_or_default();
         writeln!(text, "{severity:7}  {topic:width$}  {message}{advice}")
-            .expect("text can always be written to");
+            .expect("writing to a String cannot fail");
     }
     text
 }

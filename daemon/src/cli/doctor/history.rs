@@ -19,13 +19,13 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
 
 /// Warns above 90% of the limit, like the `TidingsHistoryFull` alert.
 fn assess_memory(bytes: u64, limit: u64) -> Finding {
-    let usage = format!("it takes {} of {} KiB", bytes >> 10, limit >> 10);
+    let usage = format!("using {} of {} KiB", bytes >> 10, limit >> 10);
     if bytes as f64 <= 0.9 * limit as f64 {
         return Finding::ok(TOPIC, usage);
     }
-    let message = format!("{usage}: events go before their time, or soon will");
+    let message = format!("{usage}: events are being evicted early, or soon will be");
     Finding::warning(TOPIC, message)
-        .with_advice("raise recovery.memory; docs/operations.md, Metrics")
+        .with_advice("raise recovery.memory; see docs/operations.md, Metrics")
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
     let mut findings: Vec<Finding> = reported.into_iter().flatten().map(assess_hook).collect();
     for hook in &context.config.hooks {
         if let Err(reason) = try_connect(hook.url.expose()).await {
-            let message = format!("{}: nobody can be reached there: {reason}", hook.url);
+            let message = format!("{}: cannot connect: {reason}", hook.url);
             findings.push(Finding::warning(TOPIC, message).with_advice("start the application"));
         }
     }
@@ -30,7 +30,7 @@ pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
 }
 
 async fn try_connect(url: &str) -> Result<(), String> {
-    let uri: hyper::Uri = url.parse().map_err(|_| "it is no URL".to_owned())?;
+    let uri: hyper::Uri = url.parse().map_err(|_| "invalid URL".to_owned())?;
     let host = uri.host().unwrap_or_default();
     let port = match uri.scheme_str() {
         Some("https") => uri.port_u16().unwrap_or(443),
@@ -39,7 +39,7 @@ async fn try_connect(url: &str) -> Result<(), String> {
     match timeout(CONNECT_TIMEOUT, dial::connect(host, port)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("no answer within {CONNECT_TIMEOUT:?}")),
+        Err(_) => Err(format!("timed out after {CONNECT_TIMEOUT:?}")),
     }
 }
 
@@ -47,7 +47,7 @@ async fn try_connect(url: &str) -> Result<(), String> {
 fn assess_hook(hook: &Value) -> Finding {
     let url = hook["url"].as_str().unwrap_or_default();
     match hook["trouble"].as_str() {
-        None => Finding::ok(TOPIC, format!("{url}: nothing is known to be wrong")),
+        None => Finding::ok(TOPIC, format!("{url}: no errors reported")),
         Some(reason) => {
             Finding::warning(TOPIC, format!("{url}: {reason}")).with_advice("see docs/hooks.md")
         }

@@ -19,14 +19,12 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
 /// Warns if no server is linked, like the `TidingsNoBackend` alert.
 fn assess_links(linked: usize, waiting: u64) -> Finding {
     if linked > 0 {
-        return Finding::ok(
-            TOPIC,
-            format!("Socket.IO servers that are linked: {linked}"),
-        );
+        return Finding::ok(TOPIC, format!("linked Socket.IO servers: {linked}"));
     }
     let message = match waiting {
-        0 => "no Socket.IO server is linked: clients of linked namespaces would wait".to_owned(),
-        _ => format!("no Socket.IO server is linked, and {waiting} clients wait for one"),
+        0 => "no Socket.IO server is linked; clients of linked namespaces would have to wait"
+            .to_owned(),
+        _ => format!("no Socket.IO server is linked, and {waiting} clients are waiting for one"),
     };
     Finding::warning(TOPIC, message)
         .with_advice("start one with @tidings/socket.io; see docs/moving.md")

@@ -27,24 +27,25 @@ fn assess_file_limit(node_limit: Option<u64>, shell_limit: u64, required: u64) -
     let capacity = limit.saturating_sub(RESERVED_FILES);
     let source_note = match node_limit {
         Some(_) => "",
-        None => " (by this shell; a service has a limit of its own)",
+        None => " (measured in this shell; a service has its own limit)",
     };
     if required > capacity || capacity < MIN_CLIENT_CAPACITY {
         let enough = required.max(MIN_CLIENT_CAPACITY) + RESERVED_FILES;
         let shortfall_note = match required {
             0 => String::new(),
-            required => format!(", not for the {required} of limits.connections"),
+            required => format!(", but limits.connections is {required}"),
         };
         let message = format!(
-            "{limit} may be open, room for {capacity} clients{shortfall_note}{source_note}"
+            "the limit is {limit}, enough for {capacity} clients{shortfall_note}{source_note}"
         );
         return Finding::warning(TOPIC, message).with_advice(format!(
-            "LimitNOFILE={enough} in the unit (systemctl edit tidings), or ulimit -n {enough}"
+            "set LimitNOFILE={enough} in the unit (systemctl edit tidings), or run ulimit -n \
+             {enough}"
         ));
     }
     Finding::ok(
         TOPIC,
-        format!("{limit} may be open, room for {capacity} clients{source_note}"),
+        format!("the limit is {limit}, enough for {capacity} clients{source_note}"),
     )
 }
 
@@ -61,10 +62,10 @@ pub(super) fn check_kernel_and_clock(context: &CheckContext) -> Vec<Finding> {
     let backlog = (
         "net.core.somaxconn",
         u64::from(LISTEN_BACKLOG),
-        "of many clients that come at once some are turned away",
+        "some clients will be rejected during connection bursts",
     );
     let buffer = SOCKET_BUFFER_BYTES as u64;
-    let slow = "links to other nodes lose packets under load";
+    let slow = "links to other nodes will drop packets under load";
     let buffers = [
         ("net.core.rmem_max", buffer, slow),
         ("net.core.wmem_max", buffer, slow),
@@ -104,18 +105,20 @@ fn assess_clock(now: i64, program: i64, store: i64) -> Finding {
     const MAX_CLOCK_SKEW_SECS: i64 = 60;
     let timestamp = rfc3339(u64::try_from(now).unwrap_or_default().saturating_mul(1000));
     for (reference, message) in [
-        (program, "this program was made"),
-        (store, "the store was written"),
+        (program, "this program was built"),
+        (store, "the store was last written"),
     ] {
         if now + MAX_CLOCK_SKEW_SECS < reference {
             return Finding::problem(
                 TOPIC,
-                format!("it says {timestamp}, which is before {message}"),
+                format!("the time is {timestamp}, which is before {message}"),
             )
-            .with_advice("set it, and let it be kept right: timedatectl set-ntp true, or chrony");
+            .with_advice(
+                "set the clock and keep it synchronized: timedatectl set-ntp true, or chrony",
+            );
         }
     }
-    Finding::ok(TOPIC, format!("it says {timestamp}"))
+    Finding::ok(TOPIC, format!("the time is {timestamp}"))
 }
 
 fn sysctl(name: &str) -> Option<u64> {
@@ -125,10 +128,10 @@ fn sysctl(name: &str) -> Option<u64> {
 
 fn assess_sysctl(name: &'static str, actual: Option<u64>, required: u64, risk: &str) -> Finding {
     match actual {
-        None => Finding::ok(name, "it cannot be read here"),
+        None => Finding::ok(name, "cannot be read on this system"),
         Some(actual) if actual >= required => Finding::ok(name, actual.to_string()),
         Some(actual) => Finding::warning(name, format!("{actual}: {risk}")).with_advice(format!(
-            "sysctl -w {name}={required}, and a file in /etc/sysctl.d"
+            "sysctl -w {name}={required}, and persist it in /etc/sysctl.d"
         )),
     }
 }
@@ -142,11 +145,11 @@ mod tests {
     fn low_file_limit_warns_with_required_value() {
         let found = assess_file_limit(Some(1024), 9, 0);
         assert_eq!(found.severity, Severity::Warning);
-        assert!(found.advice.unwrap().starts_with("LimitNOFILE=1256 "));
+        assert!(found.advice.unwrap().starts_with("set LimitNOFILE=1256 "));
         let found = assess_file_limit(None, 20_000, 50_000);
-        let capacity = "room for 19744 clients, not for the 50000";
+        let capacity = "enough for 19744 clients, but limits.connections is 50000";
         assert!(found.message.contains(capacity), "{}", found.message);
-        assert!(found.message.ends_with("a service has a limit of its own)"));
+        assert!(found.message.ends_with("a service has its own limit)"));
         assert_eq!(
             assess_file_limit(Some(20_000), 9, 19_744).severity,
             Severity::Ok
@@ -158,9 +161,9 @@ mod tests {
         assert_eq!(assess_clock(1000, 900, 900).severity, Severity::Ok);
         assert_eq!(assess_clock(1000, 1050, 900).severity, Severity::Ok);
         let made = assess_clock(1000, 2000, 0).message;
-        assert!(made.ends_with("this program was made"), "{made}");
+        assert!(made.ends_with("this program was built"), "{made}");
         let written = assess_clock(1000, 0, 2000).message;
-        assert!(written.ends_with("the store was written"), "{written}");
+        assert!(written.ends_with("the store was last written"), "{written}");
     }
 
     #[test]

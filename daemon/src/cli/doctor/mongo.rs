@@ -30,9 +30,11 @@ pub(super) async fn check(context: &CheckContext) -> Vec<Finding> {
     let config = &context.config;
     let mongo = match gateway::open_mongo(config) {
         Ok(Some(mongo)) => mongo,
-        Ok(None) => return vec![Finding::ok(TOPIC, "none is configured")],
+        Ok(None) => return vec![Finding::ok(TOPIC, "not configured")],
         Err(error) => {
-            return vec![Finding::problem(TOPIC, error.to_string()).with_advice("see mongodb.uri")];
+            return vec![
+                Finding::problem(TOPIC, error.to_string()).with_advice("check mongodb.uri"),
+            ];
         }
     };
     let findings = check_server(context, &mongo).await;
@@ -49,14 +51,14 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
     let name = mongo.database_name().to_owned();
     let kind = match server.has_change_streams {
         true => "with change streams",
-        false => "without change streams: ends of sessions are looked for",
+        false => "without change streams, so sessions are polled",
     };
-    let mut findings = vec![Finding::ok(TOPIC, format!("it answers, {kind}"))];
+    let mut findings = vec![Finding::ok(TOPIC, format!("reachable, {kind}"))];
     if !server.has_change_streams && !config.mongodb.streams.is_empty() {
-        let message = "[[mongodb.streams]] needs a replica set, and this server is none";
+        let message = "[[mongodb.streams]] requires a replica set, but this server is standalone";
         findings.push(
             Finding::problem(TOPIC, message)
-                .with_advice("start it with --replSet and rs.initiate() it"),
+                .with_advice("start mongod with --replSet and run rs.initiate()"),
         );
     }
     findings.extend(assess_clock(context.now * 1000, server.now_ms));
@@ -71,10 +73,10 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
         // A collection that cannot be read has already been reported.
         let has = async |field: &str| mongo.has_field(collection, field, &[]).await;
         if matches!(has(field).await, Ok(false)) && matches!(has("_id").await, Ok(true)) {
-            let message = format!("no document of {name}.{collection} has the field {field}");
+            let message = format!("no document in {name}.{collection} has the field {field}");
             findings.push(
                 Finding::warning(TOPIC, message)
-                    .with_advice(format!("see {key}: nothing is found by it")),
+                    .with_advice(format!("check the field name in {key}")),
             );
         }
     }
@@ -85,10 +87,12 @@ async fn check_server(context: &CheckContext, mongo: &Mongo) -> Vec<Finding> {
         {
             let (field, types) = (&condition.field, condition.bson_types().join(" or "));
             let message = format!(
-                "the filter {condition} matches no document of {name}.{collection}: {field} is not of the type {types}"
+                "the filter {condition} matches no document in {name}.{collection}: {field} is \
+                 not of type {types}"
             );
             let advice = format!(
-                "see {key}: write FIELD=VALUE for a text, an ObjectId or a number, and FIELD:bool=VALUE for a truth value"
+                "check {key}: use FIELD=VALUE for a string, ObjectId or number, and \
+                 FIELD:bool=VALUE for a boolean"
             );
             findings.push(Finding::warning(TOPIC, message).with_advice(advice));
         }
@@ -158,10 +162,11 @@ fn configured_fields(config: &Config) -> BTreeSet<(&str, &str, String)> {
 fn connection_problem(error: &MongoError) -> Finding {
     let advice = match error {
         MongoError::AccessDenied(_) => {
-            "see the user and the password in mongodb.uri, and authSource"
+            "check the user name, password and authSource in mongodb.uri"
         }
         _ => {
-            "see that it runs, that mongodb.uri names it, and firewalls; mongodb.timeout bounds the wait"
+            "check that MongoDB is running, that mongodb.uri is correct and that no firewall \
+             blocks it; mongodb.timeout limits the wait"
         }
     };
     Finding::problem(TOPIC, error.to_string()).with_advice(advice)
@@ -179,9 +184,12 @@ fn assess_clock(now_ms: i64, server_ms: i64) -> Option<Finding> {
         ahead if ahead > MAX_CHECK_DURATION_MS + MAX_CLOCK_SKEW_MS => ahead,
         _ => return None,
     };
-    let message = format!("its clock and this one are {} s apart", skew / 1000);
-    let advice =
-        "sessions end by these clocks: keep both right, with timedatectl set-ntp true or chrony";
+    let message = format!(
+        "MongoDB's clock and this machine's are {} s apart",
+        skew / 1000
+    );
+    let advice = "session expiry depends on both clocks; synchronize them with timedatectl set-ntp true or \
+         chrony";
     Some(Finding::warning("clock", message).with_advice(advice))
 }
 
@@ -204,7 +212,7 @@ fn required_privileges(config: &Config, has_streams: bool) -> BTreeSet<RequiredP
             need(
                 &mongodb.sessions,
                 &["changeStream"],
-                "logouts at once",
+                "immediate logouts",
                 false,
             );
         }
@@ -267,7 +275,7 @@ async fn check_privileges(
         let count = required.len();
         findings.push(Finding::ok(
             TOPIC,
-            format!("all {count} rights that are needed are there"),
+            format!("all {count} required privileges are granted"),
         ));
     }
     findings
@@ -280,10 +288,13 @@ fn missing_privilege(need: &RequiredPrivilege, database: &str) -> Finding {
         purpose,
         is_essential,
     } = need;
-    let message = format!("no right to {action} on {database}.{collection}, needed for {purpose}");
+    let message =
+        format!("missing privilege {action} on {database}.{collection}, needed for {purpose}");
     let advice = match *action {
-        "insert" | "update" => "grant the role readWrite, or a role with this right alone",
-        _ => "grant the role read on the database; docs/mongodb.md, Rights",
+        "insert" | "update" => {
+            "grant the role readWrite, or a custom role with just this privilege"
+        }
+        _ => "grant the role read on the database; see docs/mongodb.md, Rights",
     };
     let finding = match is_essential {
         true => Finding::problem(TOPIC, message),

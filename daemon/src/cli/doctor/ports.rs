@@ -33,11 +33,13 @@ pub(super) fn check(context: &CheckContext) -> Vec<Finding> {
         let listening = match ListenAddresses::read(&config.node.data_dir) {
             Ok(Some(listening)) => listening,
             Ok(None) => {
-                let message = "the node does not say yet where it listens";
-                return vec![Finding::warning(TOPIC, message).with_advice("it begins: look again")];
+                let message = "the node has not reported its listeners yet";
+                return vec![
+                    Finding::warning(TOPIC, message).with_advice("it is still starting; try again"),
+                ];
             }
             Err(error) => {
-                let message = format!("where the node listens cannot be read: {error}");
+                let message = format!("cannot read the node's listener addresses: {error}");
                 return vec![Finding::warning(TOPIC, message).with_advice("restart the node")];
             }
         };
@@ -87,8 +89,8 @@ fn check_socket_unit() -> Option<Finding> {
     let output = Command::new("systemctl").args(args).output().ok()?;
     let hit_trigger_limit = output.stdout.starts_with(b"trigger-limit-hit");
     hit_trigger_limit.then(|| {
-        let message = "systemd has given tidings.socket up, as the node did not start";
-        let advice = "once it does: systemctl restart tidings.socket tidings";
+        let message = "systemd stopped tidings.socket because the node repeatedly failed to start";
+        let advice = "fix the cause, then run systemctl restart tidings.socket tidings";
         Finding::problem(TOPIC, message).with_advice(advice)
     })
 }
@@ -110,8 +112,8 @@ fn actual_address(listening: &ListenAddresses, name: &str) -> Option<(SocketAddr
 }
 
 fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, bool)>) -> Finding {
-    const MISMATCH_ADVICE: &str = "restart the node if its settings were changed since it began; else run this \
-                          with all that the service is given: docs/operations.md, Running";
+    const MISMATCH_ADVICE: &str = "restart the node if its settings have changed since it started; otherwise run this \
+         command with the service's environment; see docs/operations.md, Running";
     match used {
         Some((at, true)) => Finding::ok(
             TOPIC,
@@ -124,7 +126,7 @@ fn assess_listener(key: &str, configured: SocketAddr, used: Option<(SocketAddr, 
             Finding::ok(TOPIC, format!("{key}: the node listens on {at}"))
         }
         Some((at, _)) => {
-            let message = format!("{key} = {configured}, and the node listens on {at}");
+            let message = format!("{key} = {configured}, but the node listens on {at}");
             Finding::warning(TOPIC, message).with_advice(MISMATCH_ADVICE)
         }
         None => Finding::warning(TOPIC, format!("{key} = {configured} is not in use"))
@@ -138,15 +140,17 @@ fn assess_bind(key: &str, address: SocketAddr, bound: io::Result<()>) -> Finding
     };
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "see who has it: ss -lnptu sport = :{}; it may be tidings.socket, and then all is well",
+            "find the process with ss -lnptu sport = :{}; if it is tidings.socket, this is \
+             expected",
             address.port()
         ),
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need rights: use tidings.socket; docs/operations.md, Running"
+            "ports below 1024 require privileges; use tidings.socket and see docs/operations.md, \
+             Running"
                 .to_owned()
         }
         io::ErrorKind::AddrNotAvailable => {
-            "this machine has no such address: see ip address, or use 0.0.0.0".to_owned()
+            "this machine has no such address; check ip address, or use 0.0.0.0".to_owned()
         }
         _ => format!("choose another {key}"),
     };

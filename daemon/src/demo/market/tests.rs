@@ -88,7 +88,7 @@ fn a_price_never_jumps_from_one_quote_to_the_next() {
     let mut last = BTreeMap::new();
     for event in run(&mut Market::new(SEED, &[]), NOON_MS, 600) {
         let MarketEvent::Quote { symbol, body } = event else {
-            panic!("no user, yet {event:?}")
+            panic!("unexpected event without users: {event:?}")
         };
         let price = number(&body, "price");
         if let Some(before) = last.insert(symbol, price) {
@@ -109,7 +109,7 @@ fn every_symbol_moves_within_seconds() {
         }
     }
     for (symbol, prices) in seen {
-        assert!(prices.len() > 1, "{symbol} stood still at {prices:?}");
+        assert!(prices.len() > 1, "{symbol} did not move: {prices:?}");
     }
 }
 
@@ -214,7 +214,7 @@ fn each_user_trades_every_few_seconds_with_some_failures() {
         *count.entry(user).or_default() += 1;
         assert!(
             ids.insert(body["tradeId"].as_str().unwrap().to_owned()),
-            "twice: {body}"
+            "duplicate trade id: {body}"
         );
     }
     for user in USERS {

@@ -50,16 +50,20 @@ fn disconnect_is_retried_until_reported_or_client_returns() {
         (vec![], None)
     );
     disconnect(&tracker, "s", "c1", Reason::TransportClose);
-    assert_eq!(due(&tracker, Instant::now()), [], "it may come back");
+    assert_eq!(
+        due(&tracker, Instant::now()),
+        [],
+        "the client may still reconnect"
+    );
     let pending = due(&tracker, far_future()).remove(0);
     assert_eq!(pending.identity, identity(1));
     let again = due(&tracker, far_future() + REPORT_RETRY_DELAY * 2);
-    assert_eq!(again, std::slice::from_ref(&pending), "it was not told yet");
+    assert_eq!(again, std::slice::from_ref(&pending), "not reported yet");
     assert_eq!(tracker.state().begin_report(&pending), Some(false));
     assert_eq!(
         due(&tracker, far_future() + REPORT_RETRY_DELAY * 4),
         [],
-        "it is being told"
+        "a report is in flight"
     );
     tracker.on_report_failed(&pending);
     assert_eq!(
@@ -70,10 +74,22 @@ fn disconnect_is_retried_until_reported_or_client_returns() {
     connect(&tracker, "s", "c2", 2);
     tracker.confirm_report(URL, &pending);
     let query = [("s", 1), ("s", 2), ("t", 0)].map(|(socket, seq)| (socket.to_owned(), seq));
-    assert_eq!(tracker.superseded(&query), ["s"], "a later stay counts");
-    assert_eq!(due(&tracker, far_future()), [], "it is back");
+    assert_eq!(
+        tracker.superseded(&query),
+        ["s"],
+        "a newer connection supersedes it"
+    );
+    assert_eq!(
+        due(&tracker, far_future()),
+        [],
+        "the client has reconnected"
+    );
     disconnect(&tracker, "s", "c1", Reason::TransportClose);
-    assert_eq!(due(&tracker, far_future()), [], "that was the one before");
+    assert_eq!(
+        due(&tracker, far_future()),
+        [],
+        "the old connection is ignored"
+    );
     disconnect(&tracker, "s", "c2", Reason::PingTimeout);
     let pending = due(&tracker, far_future()).remove(0);
     assert_eq!((pending.identity.seq, pending.reason), (2, "ping timeout"));
@@ -82,12 +98,12 @@ fn disconnect_is_retried_until_reported_or_client_returns() {
     assert_eq!(
         tracker.superseded(&query),
         ["s"],
-        "also if its end was told"
+        "even after its disconnect was reported"
     );
     assert!(tracker.state().users.is_empty());
     let (writes, _) = tracker.take_writes();
     assert_eq!(writes.len(), 3);
-    assert!(writes[2].1.is_none(), "what was told is forgotten");
+    assert!(writes[2].1.is_none(), "the reported record is deleted");
 }
 
 #[test]
@@ -107,9 +123,13 @@ fn restores_connections_after_restart_and_url_change() {
         };
         drop(next.state().on_connect(url, &"t".into(), back));
         let changes = next.restore(url, rows.iter().filter_map(decode_row));
-        assert_eq!(due(&next, Instant::now()), [], "clients take their time");
+        assert_eq!(
+            due(&next, Instant::now()),
+            [],
+            "clients get time to reconnect"
+        );
         let disconnects = due(&next, far_future());
-        assert_eq!(disconnects.len(), 1, "t is back");
+        assert_eq!(disconnects.len(), 1, "t has reconnected");
         assert_eq!(
             (&*disconnects[0].socket, &disconnects[0].identity),
             ("s", &identity(1))
@@ -193,11 +213,15 @@ fn disconnects_are_reported_before_users_next_connect() {
     let disconnects = tracker
         .state()
         .take_disconnects_before_connect(&identity(3), false);
-    assert_eq!(disconnects.len(), 1, "the other one may be on another node");
+    assert_eq!(
+        disconnects.len(),
+        1,
+        "the recoverable one may be on another node"
+    );
     assert_eq!((&*disconnects[0].0.socket, disconnects[0].1), ("s2", false));
     assert!(tracker.state().is_reporting(&identity(3)));
     let disconnects = tracker
         .state()
         .take_disconnects_before_connect(&identity(3), true);
-    assert_eq!(disconnects.len(), 1, "one is being told");
+    assert_eq!(disconnects.len(), 1, "the other is already being reported");
 }

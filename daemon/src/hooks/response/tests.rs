@@ -115,8 +115,8 @@ fn rejects_ambiguous_input_with_its_path() {
     for (input, expected) in cases(
         r#"
         <html> => expected value at line 1 column 1
-        [{"id":"a"}] => it is a list; it must be an object
-        {"result":[]} => `result` is not known; known are results
+        [{"id":"a"}] => the body is a list; it must be an object
+        {"result":[]} => `result` is unknown; expected one of results
         {"results":{"a":{}}} => `results` is an object; it must be a list
         {"results":[{"ack":[]}]} => `results[0].id` is missing
         {"results":[null,7]} => `results[1]` is a number; it must be an object
@@ -126,18 +126,18 @@ fn rejects_ambiguous_input_with_its_path() {
         assert_eq!(error, expected);
     }
     let several = r#""do":[{"join":"a"},{"join":["a"],"disconnect":false}]"#;
-    let several_error = "do[1]` has several of `join`, `leave`, `emit`, `disconnect`; each must stand in an object \
-                 of its own";
+    let several_error = "do[1]` has several of `join`, `leave`, `emit`, `disconnect`; each must be in its own \
+         object";
     let half = r#""do":[{"emit":{"rooms":["a",1.5],"event":"e"}}]"#;
-    let half_error = "do[0].emit.rooms[1]` is a number; it must be a text or a whole number";
+    let half_error = "do[0].emit.rooms[1]` is a number; it must be a string or an integer";
     let others = cases(
         r#"
         "ack":{} => ack` is an object; it must be a list
         "ack":"ok" => ack` is a string; it must be a list
-        "ack":[],"Ack":[] => Ack` is there twice
+        "ack":[],"Ack":[] => Ack` appears twice
         "refuse":[] => refuse` is a list; it must be an object
         "refuse":false => refuse` is true or false; it must be an object
-        "do":[{"jump":1}] => do[0].jump` is not known; known are join, leave, emit, disconnect
+        "do":[{"jump":1}] => do[0].jump` is unknown; expected one of join, leave, emit, disconnect
         "do":[{"disconnect":"yes"}] => do[0].disconnect` is a string; it must be true or false
         "do":[{"emit":{"room":"a"}}] => do[0].emit.event` is missing
         "#,

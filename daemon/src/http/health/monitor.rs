@@ -43,7 +43,11 @@ pub(crate) async fn run(node: Arc<Node>, cluster: Option<Cluster>) {
             is_logged = has_no_quorum;
             let quorum = roster.quorum;
             match has_no_quorum {
-                true => tracing::warn!(alive, quorum, "no quorum: events are not kept"),
+                true => tracing::warn!(
+                    alive,
+                    quorum,
+                    "no quorum: recoverable events cannot be committed"
+                ),
                 false => tracing::info!(alive, quorum, "a quorum of nodes is alive"),
             }
         }

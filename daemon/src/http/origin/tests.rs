@@ -23,7 +23,7 @@ fn is_listed(policy: &OriginPolicy, origin: &str) -> bool {
     match policy.check(&request, true) {
         OriginVerdict::Listed(echo) => echo == origin,
         OriginVerdict::Rejected => false,
-        OriginVerdict::Same => panic!("{origin} is not the same"),
+        OriginVerdict::Same => panic!("{origin} must not be same-origin"),
     }
 }
 
@@ -161,7 +161,7 @@ fn rejects_invalid_rules() {
         assert!(
             error
                 .to_string()
-                .starts_with(&format!("`{rule}` is no origin: allowed")),
+                .starts_with(&format!("`{rule}` is not a valid origin: expected")),
             "{error}"
         );
     }

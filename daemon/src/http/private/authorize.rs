@@ -59,7 +59,7 @@ pub(super) async fn authorize_request(
     if route.allows_admin_session {
         Ok(Principal::Admin(session))
     } else {
-        let message = "the session of an admin may not do this; it needs an API key";
+        let message = "an admin session cannot use this route; it needs an API key";
         Err(ApiError::forbidden(message))
     }
 }
@@ -101,7 +101,7 @@ pub(super) fn require_same_origin(head: &Parts) -> Result<(), ApiError> {
     };
     if is_cross_site || !is_same_origin {
         return Err(ApiError::forbidden(
-            "only the admin page itself may ask for this",
+            "only the admin page itself may make this request",
         ));
     }
     Ok(())

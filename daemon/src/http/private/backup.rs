@@ -57,15 +57,15 @@ async fn stream_chunks(mut backup: Backup, first: Option<Vec<u8>>, out: mpsc::Se
         let sent = tokio::time::timeout(CHUNK_SEND_TIMEOUT, out.send(bytes.into())).await;
         match sent {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return tracing::warn!("a backup was given up by who asked for it"),
+            Ok(Err(_)) => return tracing::warn!("backup aborted: the caller disconnected"),
             Err(_) => {
-                return tracing::warn!(after = ?CHUNK_SEND_TIMEOUT, "a backup was not taken; given up");
+                return tracing::warn!(after = ?CHUNK_SEND_TIMEOUT, "backup aborted: the caller stopped reading");
             }
         }
         chunk = match backup.next().await {
             Ok(chunk) => chunk,
-            Err(error) => return tracing::error!(%error, "a backup could not be finished"),
+            Err(error) => return tracing::error!(%error, "backup failed"),
         };
     }
-    tracing::info!("a backup was taken");
+    tracing::info!("backup completed");
 }

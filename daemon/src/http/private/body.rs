@@ -40,7 +40,7 @@ pub(super) async fn read(
     let Ok(mut permit) = budget.acquire(&body, limit).await else {
         discard(headers, &mut body).await;
         return Err(ApiError::unavailable(
-            "too many large bodies arrive at once",
+            "too many large request bodies are in flight",
         ));
     };
     let read = tokio::time::timeout(BODY_TIMEOUT, Limited::new(&mut body, limit).collect()).await;
@@ -54,7 +54,9 @@ pub(super) async fn read(
             discard(headers, &mut body).await;
             Err(too_large())
         }
-        Ok(Err(_)) => Err(ApiError::incomplete_body("the body broke off")),
+        Ok(Err(_)) => Err(ApiError::incomplete_body(
+            "the connection broke before the body was complete",
+        )),
         Err(_) => {
             let message = format!("the body did not arrive within {BODY_TIMEOUT:?}");
             Err(ApiError::incomplete_body(&message))
@@ -85,7 +87,7 @@ async fn reject_content_encoding(headers: &HeaderMap, body: &mut Incoming) -> Re
     };
     discard(headers, body).await;
     let coding = String::from_utf8_lossy(coding.as_bytes());
-    let message = format!("the body is encoded ({coding:?}); it must be sent as it is");
+    let message = format!("the body is encoded ({coding:?}); send it without Content-Encoding");
     Err(ApiError::invalid_params(message))
 }
 

@@ -59,16 +59,16 @@ pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
         None => None,
     };
     if let Some((from, until)) = times {
-        let help = "When the current certificate begins to be valid, Unix time; 0 without one.";
+        let help = "Start of the current certificate's validity, Unix time; 0 without one.";
         page.metric("tls_certificate_starts_seconds", help, from as f64);
-        let help = "When the current certificate expires, Unix time; 0 without one.";
+        let help = "Expiry of the current certificate, Unix time; 0 without one.";
         page.metric("tls_certificate_expires_seconds", help, until as f64);
     }
-    let help = "Certificates used since the start, the first included.";
+    let help = "Certificates installed since startup, including the first.";
     page.metric("tls_certificates_total", help, installed as f64);
-    let help = "Renewed certificates that cannot be used.";
+    let help = "Renewed certificates that could not be used.";
     page.metric("tls_certificates_failed_total", help, failed as f64);
-    let help = "1 while the files of [tls] cannot be used and the certificate before stays.";
+    let help = "1 while the [tls] files are unusable and the previous certificate stays in use.";
     let unusable = node.certificate.metrics.is_unusable();
     page.metric("tls_files_unusable", help, f64::from(unusable));
     let Some(acme) = &node.acme else { return };
@@ -79,9 +79,9 @@ pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
         (["failed"], view.failed as f64),
     ];
     page.family("acme_attempts_total", help, ["outcome"], attempts);
-    let help = "Attempts to get a certificate that have failed in a row.";
+    let help = "Consecutive failed attempts to get a certificate.";
     page.metric("acme_failures", help, f64::from(view.consecutive_failures));
-    let help = "When the CA is asked next, Unix time.";
+    let help = "Time of the next request to the CA, Unix time.";
     page.metric(
         "acme_next_attempt_seconds",
         help,

@@ -66,32 +66,32 @@ const STATE_LEFT: &str = "left";
 
 /// Cluster counters since startup.
 const TOTAL_METRICS: [MetricDef<Totals>; 6] = metric_defs! {
-    "cluster_forwarded_total" = |it| it.forwarded as f64, "Emits given to links to peers.";
+    "cluster_forwarded_total" = |it| it.forwarded as f64, "Emits forwarded to peers.";
     "cluster_dropped_total" = |it| it.dropped as f64,
         "Emits dropped for peers that did not keep up.";
-    "cluster_received_total" = |it| it.received as f64, "Emits that came from peers.";
+    "cluster_received_total" = |it| it.received as f64, "Emits received from peers.";
     "cluster_gossip_dropped_total" = |it| it.gossip_dropped as f64, "Gossip messages dropped.";
-    "cluster_refused_total" = |it| it.refused as f64, "Refused connections of nodes.";
+    "cluster_refused_total" = |it| it.refused as f64, "Rejected connections from other nodes.";
     "cluster_relayed_bytes_total" = |it| it.relayed_bytes as f64,
-        "Bytes passed on between nodes that cannot reach each other.";
+        "Bytes relayed between nodes that cannot reach each other.";
 };
 
 const REPLICATION_METRICS: [MetricDef<ReplicationMetrics>; 5] = metric_defs! {
     "cluster_state_synchronized" = |it| f64::from(it.synchronized),
         "1 once the node has the cluster's sessions, users and keys, else 0.";
     "cluster_state_pushed_rows_total" = |it| it.pushed as f64,
-        "Sessions, revocations, users and keys changed by pushes of peers.";
+        "Sessions, revocations, users and keys changed by pushes from peers.";
     "cluster_state_pulled_rows_total" = |it| it.pulled as f64,
         "Sessions, revocations, users and keys changed by anti-entropy.";
     "cluster_state_errors_total" = |it| it.errors as f64,
         "Pushes that a peer did not acknowledge, and pulls that failed repeatedly.";
     "cluster_state_legacy_peers" = |it| it.legacy_peers as f64,
-        "Live peers of a release that does not replicate sessions, users and keys.";
+        "Live peers running a release that does not replicate sessions, users and keys.";
 };
 
 const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
     "cluster_peer_alive" = |it| f64::from(it.alive),
-        "1 if gossip says that the peer is alive, else 0.";
+        "1 if gossip reports the peer as alive, else 0.";
     "cluster_peer_linked" = |it| f64::from(it.has_outbound_link && it.has_inbound_link),
         "1 if there are links to and from the peer, else 0.";
     "cluster_peer_relayed" = |it| f64::from(it.relayed_via.is_some()),
@@ -99,7 +99,7 @@ const PEER_METRICS: [MetricDef<PeerStatus>; 6] = metric_defs! {
     "cluster_peer_in_step" = |it| f64::from(it.is_synced),
         "1 if the peer's rooms are known exactly. If 0, it is sent everything.";
     "cluster_peer_waiting_bytes" = |it| it.queued_bytes as f64,
-        "Bytes of emits that wait for the peer.";
+        "Bytes of emits queued for the peer.";
     "cluster_peer_round_trip_seconds" = |it| it.round_trip.unwrap_or_default().as_secs_f64(),
         "Round-trip time of the link to the peer.";
 };
@@ -113,19 +113,19 @@ pub(super) fn write_metrics(node: &Node, status: &Status, page: &mut MetricsPage
         page,
     );
     let name = "cluster_unacknowledged_total";
-    let help = "Clients answered before a slow peer knew of their rooms.";
+    let help = "Client requests acknowledged before a slow peer had confirmed their rooms.";
     page.metric(name, help, node.peers.barrier_timeouts() as f64);
     let proxied = node.relay().proxy_stats();
     let name = "cluster_carried_requests_total";
-    let help = "Polls and posts passed on to the peers that hold their connections (out), and by \
-                peers to this node (in).";
+    let help = "Polls and posts proxied to the peers that own their connections (out), and from peers to \
+         this node (in).";
     let samples = [
         (["out"], proxied.requests_sent as f64),
         (["in"], proxied.requests_received as f64),
     ];
     page.family(name, help, ["direction"], samples);
     let name = "cluster_carried_websockets";
-    let help = "WebSockets that are passed on now, to peers (out) and by peers (in).";
+    let help = "WebSockets currently proxied to peers (out) and from peers (in).";
     let samples = [
         (["out"], proxied.outbound_tunnels as f64),
         (["in"], proxied.inbound_tunnels as f64),

@@ -54,15 +54,15 @@ mod tests {
         let (resume_tx, resume_rx) = oneshot::channel::<()>();
         let (done_tx, done_rx) = oneshot::channel();
         let mut work = DetachOnDrop::new(async move {
-            resume_rx.await.expect("it is told to go on");
-            done_tx.send("done").expect("the test waits");
+            resume_rx.await.expect("the test resumes the work");
+            done_tx.send("done").expect("the test is waiting");
         });
         let first_poll = poll_fn(|cx| Poll::Ready(Pin::new(&mut work).poll(cx)));
         assert!(first_poll.await.is_pending());
         drop(work);
-        resume_tx.send(()).expect("it still waits");
+        resume_tx.send(()).expect("the work is still waiting");
         let done_rx = timeout(Duration::from_secs(5), done_rx).await;
-        assert_eq!(done_rx.expect("it goes on"), Ok("done"));
+        assert_eq!(done_rx.expect("the work completes"), Ok("done"));
     }
 
     #[tokio::test]

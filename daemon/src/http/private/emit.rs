@@ -91,7 +91,7 @@ pub(super) async fn emit_batch(api: &Arc<Api>, key: Option<&str>, body: &[u8]) -
     };
     if items.len() > MAX_BATCH_EMITS {
         let len = items.len();
-        let message = format!("the list has {len} emits; it may have {MAX_BATCH_EMITS}");
+        let message = format!("the list has {len} emits; at most {MAX_BATCH_EMITS} are allowed");
         return Err(ApiError::invalid_params(message));
     }
     let mut pending = FuturesOrdered::new();
@@ -279,7 +279,10 @@ fn first_ack_arg(args: &str, attachments: &[Bytes]) -> Box<RawValue> {
     let args: Vec<&RawValue> = serde_json::from_str(args).unwrap_or_default();
     let first = args.first().copied().unwrap_or(RawValue::NULL);
     let rendered = inline_attachments([first.to_owned()], attachments);
-    rendered.into_iter().next().expect("one comes of one")
+    rendered
+        .into_iter()
+        .next()
+        .expect("one argument yields one value")
 }
 
 #[cfg(test)]

@@ -71,7 +71,8 @@ impl EmitCommand {
             .iter()
             .filter(|name| !PATH_FORM_FIELDS.contains(name));
         if let Some(other) = others.find(|name| fields.has(name)) {
-            let message = format!("`path` goes with `data` and `id` only, not with `{other}`");
+            let message =
+                format!("`path` can be combined only with `data` and `id`, not with `{other}`");
             return Err(ApiError::invalid_params(message));
         }
         let data = fields.raw("data").map_or("null", RawValue::get);
@@ -98,8 +99,8 @@ impl EmitCommand {
         };
         let ack_timeout = ack(fields)?;
         if ack_timeout.is_some() && request.volatile {
-            let message = "`ack` and `volatile` exclude each other: what may be dropped is not \
-                           acknowledged";
+            let message = "`ack` and `volatile` are mutually exclusive: an event that may be dropped cannot \
+                 be acknowledged";
             return Err(ApiError::invalid_params(message));
         }
         Ok(Self {
@@ -116,7 +117,7 @@ pub(super) fn user_room(field: &str, user: &str) -> Result<String, ApiError> {
     }
     let allowed = "1 to 128 characters without control characters";
     Err(ApiError::invalid_params(format!(
-        "`{field}` names no user; a user has {allowed}"
+        "`{field}` is not a valid user id; it must have {allowed}"
     )))
 }
 
@@ -170,7 +171,7 @@ fn parse_except(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     match names.len() {
         0..=MAX_TARGETS => Ok(names),
         len => {
-            let message = format!("`except` has {len} items; it may have {MAX_TARGETS}");
+            let message = format!("`except` has {len} items; at most {MAX_TARGETS} are allowed");
             Err(ApiError::invalid_params(message))
         }
     }
@@ -179,7 +180,7 @@ fn parse_except(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
 fn parse_args(fields: &Fields<'_>) -> Result<Vec<Box<RawValue>>, ApiError> {
     match (fields.raw("data"), fields.has("args")) {
         (Some(_), true) if fields.has("data") => Err(ApiError::invalid_params(
-            "`data` (one argument) and `args` (a list) exclude each other",
+            "`data` (one argument) and `args` (a list) are mutually exclusive",
         )),
         (Some(data), false) => Ok(vec![data.to_owned()]),
         (_, _) => Ok(fields
@@ -320,9 +321,9 @@ mod tests {
         for (body, message) in cases(
             r#"
              => the body is empty; it must be JSON
-            { => this is no JSON: EOF while parsing an object at line 1 column 1
+            { => invalid JSON: EOF while parsing an object at line 1 column 1
             [] => the body is a list; it must be an object
-            7 7 => this is no JSON: trailing characters at line 1 column 3
+            7 7 => invalid JSON: trailing characters at line 1 column 3
             {"a":1,"a":2} => the body has the field "a" twice at line 1 column 13
             {"room":5.5,"event":"e"} => `room` is a number; it must be a string
             {"rooms":"a","event":"e"} => `rooms` is a string; it must be a list of strings
@@ -331,14 +332,14 @@ mod tests {
             {"broadcast":1,"event":"e"} => `broadcast` is a number; it must be true or false
             {"room":"a"} => `event` is missing; it must be a string
             {"room":"a","event":7} => `event` is a number; it must be a string
-            {"path":"/a","event":"e"} => `path` goes with `data` and `id` only, not with `event`
+            {"path":"/a","event":"e"} => `path` can be combined only with `data` and `id`, not with `event`
             "#,
         ) {
             assert_eq!(error_of(body.as_bytes()), message, "{body}");
         }
         for (more, message) in cases(
             r#"
-            "data":1,"args":[] => `data` (one argument) and `args` (a list) exclude each other
+            "data":1,"args":[] => `data` (one argument) and `args` (a list) are mutually exclusive
             "args":{} => `args` is an object; it must be a list, each item one argument
             "except":7.5 => `except` is a number; it must be a string or a list of strings
             "volatile":"yes" => `volatile` is a string; it must be true or false
@@ -364,19 +365,19 @@ mod tests {
             ),
             (
                 r#"{"rom":"a"}"#,
-                format!("there is no field `rom`; known are {known}"),
+                format!("unknown field `rom`; allowed fields: {known}"),
             ),
         ] {
             assert_eq!(error_of(body.as_bytes()), message);
         }
         let no_user = error_of(br#"{"user":"","event":"e"}"#);
-        let allowed = "a user has 1 to 128 characters without control characters";
-        assert_eq!(no_user, format!("`user` names no user; {allowed}"));
+        let allowed = "it must have 1 to 128 characters without control characters";
+        assert_eq!(no_user, format!("`user` is not a valid user id; {allowed}"));
         let both = error_of(br#"{"room":"a","event":"e","volatile":true,"ack":{"timeoutMs":5}}"#);
-        let reason = "what may be dropped is not acknowledged";
+        let reason = "an event that may be dropped cannot be acknowledged";
         assert_eq!(
             both,
-            format!("`ack` and `volatile` exclude each other: {reason}")
+            format!("`ack` and `volatile` are mutually exclusive: {reason}")
         );
         assert_eq!(error_of(b"{\"room\":\"\xff\"}"), "the body is not UTF-8");
     }

@@ -131,7 +131,7 @@ impl ApiError {
 
     /// 503: the node is draining.
     pub(super) fn draining() -> Self {
-        let message = "this node is shutting down, send it to another one or try again";
+        let message = "this node is shutting down; retry, or send the request to another node";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message)
             .with_retry_after(DEFAULT_RETRY_AFTER_SECS)
     }
@@ -152,7 +152,7 @@ impl ApiError {
         Self::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             "internal",
-            "an internal error, see the node's log",
+            "internal error; see the node's log",
         )
     }
 
@@ -209,7 +209,8 @@ impl From<EmitError> for ApiError {
 
 impl From<AccountError> for ApiError {
     fn from(error: AccountError) -> Self {
-        let status = StatusCode::from_u16(error.status()).expect("it names a status");
+        let status =
+            StatusCode::from_u16(error.status()).expect("account errors have valid status codes");
         let retry_after =
             (status == StatusCode::SERVICE_UNAVAILABLE).then_some(DEFAULT_RETRY_AFTER_SECS);
         Self {
@@ -236,7 +237,8 @@ impl From<LoginError> for ApiError {
 
 impl From<KeyError> for ApiError {
     fn from(error: KeyError) -> Self {
-        let status = StatusCode::from_u16(error.status()).expect("it names a status");
+        let status =
+            StatusCode::from_u16(error.status()).expect("key errors have valid status codes");
         let retry_after = match &error {
             KeyError::RateLimited(after) => Some(after.seconds()),
             KeyError::Unavailable(_) => Some(DEFAULT_RETRY_AFTER_SECS),

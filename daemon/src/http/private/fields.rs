@@ -36,7 +36,7 @@ impl<'a> Fields<'a> {
         match fields.0.iter().find(|(name, _)| is_unknown(name)) {
             None => Ok(fields),
             Some((name, _)) => Err(ApiError::invalid_params(format!(
-                "there is no field `{}`; known are {}",
+                "unknown field `{}`; allowed fields: {}",
                 name.escape_debug(),
                 quoted(allowed)
             ))),
@@ -184,7 +184,7 @@ pub(super) fn body_as_str(body: &[u8]) -> Result<&str, ApiError> {
 
 /// Returns the error for invalid JSON. It gives the position, but not the content.
 pub(super) fn invalid_json(error: &serde_json::Error) -> ApiError {
-    ApiError::invalid_json(format!("this is no JSON: {error}"))
+    ApiError::invalid_json(format!("invalid JSON: {error}"))
 }
 
 /// Formats names in backticks, separated by commas.

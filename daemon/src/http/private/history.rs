@@ -25,8 +25,8 @@ pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
         None => None,
         Some(Ok(offset)) if offset.slot == slot_of(name) => Some(offset.position),
         Some(_) => {
-            let message = "`after` must be an offset of this room, as an emit's answer or an entry of \
-                        its history has it";
+            let message =
+                "`after` must be an offset of this room, as returned by an emit or in its history";
             return Err(ApiError::invalid_params(message.to_owned()));
         }
     };
@@ -35,7 +35,7 @@ pub(super) async fn get(api: &Api, name: &str, query: &Query) -> ApiResult {
     let read = match log.read_room(key.clone(), after, page.limit as u32).await {
         Ok(read) => read,
         Err(HistoryError::Invalid) => {
-            let message = "what followed `after` is not known any more";
+            let message = "the events following `after` are no longer available";
             return Err(ApiError::gone(message.to_owned()));
         }
         Err(error) => return Err(ApiError::unavailable(error.to_string())),
@@ -97,7 +97,7 @@ impl HistoryItem {
         else {
             return None;
         };
-        let unreadable = |error| tracing::error!(%error, "an event is missing in an answer");
+        let unreadable = |error| tracing::error!(%error, "failed to decode a stored event; it is omitted from the response");
         let LoggedEvent { except, event } =
             LoggedEvent::decode(payload).map_err(unreadable).ok()?;
         let id = String::from_utf8_lossy(id);

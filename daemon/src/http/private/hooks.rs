@@ -40,19 +40,19 @@ pub(super) fn write_metrics(api: &Api, page: &mut MetricsPage) {
         ];
         counts.map(|(outcome, count)| ([hook.name(), outcome], count.load(Relaxed) as f64))
     });
-    let help = "Events that were sent to a hook.";
+    let help = "Events sent to a hook.";
     page.family("hook_events_total", help, ["url", "outcome"], events);
     let waiting = hooks
         .iter()
         .map(|it| ([it.name()], it.queued_count() as f64));
-    let help = "Events that wait to be sent to a hook.";
+    let help = "Events queued for a hook.";
     page.family("hook_waiting", help, ["url"], waiting);
     let up = hooks
         .iter()
         .map(|it| ([it.name()], f64::from(it.metrics.last_error().is_none())));
-    let help = "1 if the hook answered the last request, else 0.";
+    let help = "1 if the last request to the hook succeeded, else 0.";
     page.family("hook_up", help, ["url"], up);
     let latency = HistogramSnapshot::merge(hooks.iter().map(|hook| &hook.metrics.latency));
-    let help = "From an event for a hook until its answer was handled.";
+    let help = "Time from queueing an event for a hook until its response was handled.";
     page.histogram("hook_seconds", help, &latency);
 }

@@ -188,7 +188,7 @@ mod tests {
         let (cache, now) = (IdempotencyCache::default(), Instant::now());
         let guard = claim_new(&cache, "a", now);
         let Claim::InFlight(waiter) = cache.claim("a", now) else {
-            panic!("the first is under way")
+            panic!("the first request is in flight")
         };
         let waiting = tokio::spawn(waiter.wait());
         tokio::task::yield_now().await;
@@ -202,7 +202,7 @@ mod tests {
         let (cache, now) = (IdempotencyCache::default(), Instant::now());
         let guard = claim_new(&cache, "a", now);
         let Claim::InFlight(waiter) = cache.claim("a", now) else {
-            panic!("the first is under way")
+            panic!("the first request is in flight")
         };
         drop(guard);
         assert_eq!(waiter.wait().await, None);

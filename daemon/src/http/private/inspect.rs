@@ -115,7 +115,7 @@ fn is_ordered_by_size(query: &Query) -> Result<bool, ApiError> {
         None | Some("name") => Ok(false),
         Some("sockets") if query.value("after").is_none() => Ok(true),
         Some("sockets") => Err(ApiError::invalid_params(
-            "`after` goes with `order=name` only",
+            "`after` can be used only with `order=name`",
         )),
         Some(_) => Err(ApiError::invalid_params(
             "`order` must be `name` or `sockets`",

@@ -28,7 +28,7 @@ pub(super) fn accept_link(
     let accepted = upgrade::is_upgrade(&head.headers).then(|| upgrade::accept(&head.headers));
     let Some(accepted) = accepted.flatten() else {
         return Err(ApiError::invalid_params(
-            "a link is a WebSocket; see docs/link.md",
+            "this route requires a WebSocket upgrade; see docs/link.md",
         ));
     };
     tokio::spawn(async move {

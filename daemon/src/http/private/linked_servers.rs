@@ -36,7 +36,7 @@ pub(super) fn write_metrics(api: &Api, page: &mut MetricsPage) {
     let linked = servers.linked();
     let help = "Socket.IO servers that are linked to this node.";
     page.metric("backends", help, linked.len() as f64);
-    let help = "Clients that wait for a linked server.";
+    let help = "Clients waiting for a linked server.";
     page.metric(
         "backend_clients_waiting",
         help,
@@ -49,9 +49,9 @@ pub(super) fn write_metrics(api: &Api, page: &mut MetricsPage) {
         clients as f64,
     );
     let waiting: usize = linked.iter().map(|server| server.queued_bytes()).sum();
-    let help = "Bytes of clients' events that linked servers have not handled yet.";
+    let help = "Bytes of client events that linked servers have not handled yet.";
     page.metric("backend_waiting_bytes", help, waiting as f64);
     let latency = HistogramSnapshot::merge(linked.iter().map(|server| &server.latency));
-    let help = "How long a linked server takes to handle a message.";
+    let help = "Time that a linked server takes to handle a message.";
     page.histogram("backend_seconds", help, &latency);
 }

@@ -159,7 +159,7 @@ pub(super) fn into_raw_stream(upgraded: Upgraded) -> Option<(Box<dyn Stream>, By
 pub(super) fn try_into_tcp(stream: Box<dyn Stream>) -> Result<TcpStream, Box<dyn Stream>> {
     if (&*stream as &dyn Any).is::<TcpStream>() {
         let stream: Box<dyn Any> = stream;
-        return Ok(*stream.downcast().expect("it was looked at"));
+        return Ok(*stream.downcast().expect("the type was just checked"));
     }
     Err(stream)
 }

@@ -132,7 +132,7 @@ async fn log_failure(api: &Api, name: &str, peer: PeerInfo, error: &LoginError) 
     let admin = if known { name } else { "(unknown)" };
     let why = match error {
         LoginError::Account(AccountError::WrongCredentials) => "wrong name or password",
-        LoginError::Account(_) => "not looked at",
+        LoginError::Account(_) => "credentials not checked",
         LoginError::Locked(locked) if locked.is_first => "locked",
         // Not logged, since attempts on a locked account can arrive at network speed.
         LoginError::Locked(_) => return,

@@ -73,25 +73,25 @@ const STREAM_METRICS: [MetricDef<StreamMetrics, u64>; 6] = metric_defs! {
     "mongodb_stream_reading" = |it| u64::from(it.is_reading.load(Relaxed)),
         "1 if this node reads the stream, else 0.";
     "mongodb_stream_lag_seconds" = |it| it.lag_seconds(),
-        "Age of the place that this node has read the stream up to; 0 if another node reads it.";
-    "mongodb_stream_emitted_total" = |it| it.emitted.load(Relaxed), "Changes that became events.";
+        "Age of this node's read position in the stream; 0 if another node reads it.";
+    "mongodb_stream_emitted_total" = |it| it.emitted.load(Relaxed), "Changes emitted as events.";
     "mongodb_stream_skipped_total" = |it| it.skipped.load(Relaxed),
-        "Changes that cannot become events.";
+        "Changes that could not be converted to events.";
     "mongodb_stream_retried_total" = |it| it.retried.load(Relaxed),
-        "Emits of changes that were refused and tried again.";
-    "mongodb_stream_lost_total" = |it| it.gaps.load(Relaxed), "How often changes were missed.";
+        "Emits of changes that were rejected and retried.";
+    "mongodb_stream_lost_total" = |it| it.gaps.load(Relaxed), "Number of times that changes were missed.";
 };
 
 /// Metrics of the sessions stored in MongoDB.
 const SESSION_METRICS: [MetricDef<mongo_sessions::Metrics>; 4] = metric_defs! {
     "mongodb_sessions_malformed_total" = |it| it.malformed.load(Relaxed) as f64,
-        "Documents of sessions that could not be read.";
+        "Session documents that could not be parsed.";
     "mongodb_sessions_ended_total" = |it| it.ended.load(Relaxed) as f64,
-        "Sessions in MongoDB that were seen to end.";
+        "Sessions in MongoDB that were detected to have ended.";
     "mongodb_session_streams_total" = |it| it.streams_opened.load(Relaxed) as f64,
-        "Change streams of sessions that were opened.";
+        "Change streams opened on the sessions collection.";
     "mongodb_session_rounds_total" = |it| it.full_scans.load(Relaxed) as f64,
-        "Checks of the sessions of all connected clients.";
+        "Rechecks of the sessions of all connected clients.";
 };
 
 /// Adds the MongoDB metrics to `page`, if MongoDB is configured.
@@ -102,9 +102,9 @@ pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
         MongoHealth::Up => (2.0, 0),
         MongoHealth::Degraded { since_ms, .. } => (1.0, since_ms),
     };
-    let help = "2 if MongoDB is well, 1 if it is degraded, 0 if it was not tried yet.";
+    let help = "2 if MongoDB is healthy, 1 if it is degraded, 0 if it has not been contacted yet.";
     page.metric("mongodb_health", help, health);
-    let help = "Since when MongoDB is degraded, Unix time; 0 if it is not.";
+    let help = "Time at which MongoDB became degraded, Unix time; 0 if it is not.";
     let since = since_ms / 1000;
     page.metric("mongodb_degraded_since_seconds", help, since as f64);
     let metrics = mongo.metrics();
@@ -116,9 +116,9 @@ pub(super) fn write_metrics(node: &Node, page: &mut MetricsPage) {
         (["failed"], metrics.failed as f64),
         (["busy"], metrics.busy as f64),
     ];
-    let help = "Operations on MongoDB, by how they ended.";
+    let help = "MongoDB operations, by outcome.";
     page.family("mongodb_operations_total", help, ["outcome"], operations);
-    let help = "Operations on MongoDB that are not answered yet.";
+    let help = "MongoDB operations in flight.";
     let in_flight = metrics.in_flight as f64;
     page.metric("mongodb_operations_under_way", help, in_flight);
     if let Some(sessions) = &node.mongo_sessions {
@@ -142,8 +142,8 @@ fn write_session_metrics(metrics: &mongo_sessions::Metrics, page: &mut MetricsPa
         ("unavailable", &metrics.unavailable),
     ];
     let sources = sources.map(|(source, count)| ([source], count.load(Relaxed) as f64));
-    let help = "Logins looked up in MongoDB. While it fails, they are stale (known from before) or \
-                unavailable.";
+    let help = "Session lookups in MongoDB, by source. While it is failing, they are stale (served from \
+         the cache) or unavailable.";
     page.family("mongodb_sessions_total", help, ["source"], sources);
     metrics::write_metrics(metrics, &SESSION_METRICS, page);
 }

@@ -42,11 +42,12 @@ impl Query {
                     quoted(allowed)
                 };
                 let name = name.escape_debug();
-                let message = format!("there is no query parameter `{name}`; known are {known}");
+                let message =
+                    format!("unknown query parameter `{name}`; allowed parameters: {known}");
                 return Err(ApiError::invalid_params(message));
             }
             if pairs.iter().any(|(other, _)| *other == name) {
-                let message = format!("the query parameter `{name}` comes twice");
+                let message = format!("the query parameter `{name}` appears twice");
                 return Err(ApiError::invalid_params(message));
             }
             pairs.push((name, value));
@@ -159,9 +160,12 @@ mod tests {
             ("limit", "`limit` must be a number from 1 to 1000"),
             (
                 "offset=1",
-                "there is no query parameter `offset`; known are `limit`, `after`",
+                "unknown query parameter `offset`; allowed parameters: `limit`, `after`",
             ),
-            ("after=a&after=b", "the query parameter `after` comes twice"),
+            (
+                "after=a&after=b",
+                "the query parameter `after` appears twice",
+            ),
             ("after=%ff", "the query is not percent-encoded UTF-8"),
         ] {
             assert_eq!(
@@ -175,7 +179,7 @@ mod tests {
         let error = Query::parse(Some("a=1"), &[]).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "there is no query parameter `a`; known are none"
+            "unknown query parameter `a`; allowed parameters: none"
         );
     }
 }

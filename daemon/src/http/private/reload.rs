@@ -31,9 +31,9 @@ impl Api {
         let reload = self
             .reload
             .as_ref()
-            .ok_or("this node has no settings to read")?;
+            .ok_or("this node has no settings to reload")?;
         let sent = reload.try_send(reply_tx);
-        sent.map_err(|_| "too many reloads are under way, or the node is stopping")?;
+        sent.map_err(|_| "too many reloads are pending, or the node is stopping")?;
         let stopping = |_| Err("the node is stopping".to_owned());
         reply_rx.await.unwrap_or_else(stopping)
     }

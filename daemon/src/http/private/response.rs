@@ -65,7 +65,7 @@ impl JsonResponse {
 
     /// Creates a response by serializing `value`.
     pub(super) fn with_status(status: StatusCode, value: &impl Serialize) -> Self {
-        let body = serde_json::to_vec(value).expect("answers have string keys only");
+        let body = serde_json::to_vec(value).expect("responses have only string keys");
         Self::new(status, body)
     }
 

@@ -139,7 +139,7 @@ pub(super) struct RouteTable {
 
 /// The route table, parsed on first use.
 pub(super) static ROUTES: LazyLock<RouteTable> = LazyLock::new(|| {
-    serde_json::from_str(include_str!("routes.json")).expect("a test reads the same file")
+    serde_json::from_str(include_str!("routes.json")).expect("routes.json is validated by tests")
 });
 
 impl Route {

@@ -84,12 +84,12 @@ fn hex(NodeId(id): NodeId) -> String {
 pub(in crate::http) async fn forget_node(api: &Api, id: &str) -> ApiResult {
     let parsed = (id.len() == 16).then(|| u64::from_str_radix(id, 16));
     let Some(Ok(id)) = parsed else {
-        let message = "a node's id has 16 hexadecimal digits, as in `tidings cluster slots`";
+        let message = "a node id has 16 hexadecimal digits, as shown by `tidings cluster slots`";
         return Err(ApiError::invalid_params(message.to_owned()));
     };
     let node = &api.node;
     if NodeId(id) == node.recovery.node() {
-        let message = "a node cannot forget itself; stop it, and ask another";
+        let message = "a node cannot forget itself; stop it and send the request to another node";
         return Err(ApiError::invalid_params(message.to_owned()));
     }
     let roster = node.recovery.history().roster().await;
@@ -103,44 +103,45 @@ pub(in crate::http) async fn forget_node(api: &Api, id: &str) -> ApiResult {
 }
 
 const HISTORY_METRICS: [MetricDef<HistoryStats>; 15] = metric_defs! {
-    "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node came to own.";
-    "history_aborted_total" = |it| it.opens_aborted as f64, "Failed attempts to own a slot.";
+    "history_opens_total" = |it| it.slots_opened as f64, "Slots that this node took ownership of.";
+    "history_aborted_total" = |it| it.opens_aborted as f64, "Failed attempts to take ownership of a slot.";
     "history_cuts_total" = |it| it.history_resets as f64,
-        "Slots opened without their earlier events; clients were told.";
+        "Slots whose history was reset, losing earlier events; clients were notified.";
     "history_rooms_cut_total" = |it| it.rooms_interrupted as f64,
-        "Rooms whose clients here had to start again.";
+        "Rooms whose clients on this node had to resynchronize.";
     "history_gaps_total" = |it| it.gaps as f64,
-        "Rooms whose clients were told of events that a partition has lost.";
+        "Rooms whose clients were notified of events lost in a partition.";
     "history_unconfirmed_rooms" = |it| it.unconfirmed_rooms as f64,
-        "Rooms with events that this node accepted without a majority, and no majority has seen.";
-    "history_refused_total" = |it| it.requests_rejected as f64, "Emits and records that nobody kept in time.";
+        "Rooms with events that this node accepted without a majority and that have not reached \
+         one yet.";
+    "history_refused_total" = |it| it.requests_rejected as f64, "Emits and records that could not be stored in time.";
     "history_kept_total" = |it| it.emits_with_quorum as f64,
-        "Recoverable emits of this node that were answered as kept.";
+        "Recoverable emits of this node that were accepted with kept: true.";
     "history_not_kept_total" = |it| it.emits_without_quorum as f64,
-        "Recoverable emits of this node that were answered as not kept.";
+        "Recoverable emits of this node that were accepted with kept: false.";
     "history_owned_slots" = |it| it.owned_slots as f64,
-        "Slots of the history that this node owns, of 256.";
+        "History slots that this node owns, out of 256.";
     "history_under_copied_slots" = |it| it.under_replicated_slots as f64,
-        "Slots of this node with too few copies, or unknown to a majority.";
-    "history_opening_slots" = |it| it.opening_slots as f64, "Slots that this node is about to own.";
+        "Slots of this node that have too few replicas or are unknown to a majority.";
+    "history_opening_slots" = |it| it.opening_slots as f64, "Slots that this node is taking ownership of.";
     "history_time_to_own_seconds" = |it| it.last_open_duration_ms as f64 / 1000.0,
-        "How long it took to own the latest slot.";
+        "Time that the latest slot takeover took.";
     "history_worst_time_to_own_seconds" = |it| it.max_open_duration_ms as f64 / 1000.0,
-        "The longest that it took to own a slot.";
+        "Longest time that a slot takeover took.";
     "history_undelivered_bytes" = |it| it.undelivered_bytes as f64,
-        "Bytes of events that the shards have not taken yet.";
+        "Bytes of events not yet delivered to the shards.";
 };
 
 /// Adds the history metrics to `page`, using the result of [`history_usage`].
 pub(super) fn write_metrics(node: &Node, (entries, bytes): (usize, u64), page: &mut MetricsPage) {
     let counts = node.recovery.history().stats();
     metrics::write_metrics(&counts, &HISTORY_METRICS, page);
-    let help = "Events that can be replayed, of the slots that this node owns.";
+    let help = "Replayable events in the slots that this node owns.";
     page.metric("recovery_entries", help, entries as f64);
-    let help = "Memory of the history, with copies for other owners.";
+    let help = "Memory used by the history, including replicas for other owners.";
     page.metric("recovery_bytes", help, bytes as f64);
-    let help = "How much the history may take: [recovery] memory. At this limit events are dropped \
-                before their window has passed.";
+    let help = "Memory limit of the history: [recovery] memory. At this limit events are dropped before \
+         their window has passed.";
     page.metric(
         "recovery_limit_bytes",
         help,

@@ -123,7 +123,7 @@ mod tests {
             {} => at least one of `users`, `sockets`, `rooms` must be given
             {"users":[]} => `users` has 0 items; it must have 1 to 1000
             {"users":"a"} => `users` is a string; it must be a list of strings
-            {"user":"a"} => there is no field `user`; known are `users`, `sockets`, `rooms`, `namespace`
+            {"user":"a"} => unknown field `user`; allowed fields: `users`, `sockets`, `rooms`, `namespace`
             "#,
         ) {
             assert_eq!(

@@ -27,10 +27,10 @@ use crate::{
 
 /// Metrics reported for each shard.
 const SHARD_METRICS: [MetricDef<ShardMetrics, u64>; 12] = metric_defs! {
-    "streams" = |it| it.streams.load(Relaxed) as u64, "Open TCP connections of HTTP.";
+    "streams" = |it| it.streams.load(Relaxed) as u64, "Open TCP connections serving HTTP.";
     "connections" = |it| it.connections.load(Relaxed) as u64, "Engine.IO connections.";
     "sockets" = |it| it.sockets.load(Relaxed) as u64, "Sockets in namespaces.";
-    "outbox_bytes" = |it| it.outbox_bytes.load(Relaxed) as u64, "Bytes that wait for clients.";
+    "outbox_bytes" = |it| it.outbox_bytes.load(Relaxed) as u64, "Bytes queued for clients.";
     "deliveries_total" = |it| it.deliveries.load(Relaxed), "Event frames queued to clients.";
     "written_bytes_total" = |it| it.written_bytes.load(Relaxed),
         "Bytes written to clients, before TLS and HTTP.";
@@ -40,9 +40,9 @@ const SHARD_METRICS: [MetricDef<ShardMetrics, u64>; 12] = metric_defs! {
         "Values replaced by newer ones before they were sent.";
     "slow_readers_total" = |it| it.slow_readers.load(Relaxed), "Connections closed as slow readers.";
     "handler_panics_total" = |it| it.panics.load(Relaxed),
-        "Panics in a handler: a defect, please report it.";
+        "Panics in a handler. Each is a bug; please report it.";
     "admin_ui_unshown_total" = |it| it.admin_events_dropped.load(Relaxed),
-        "Events that were too many to be shown in Socket.IO's Admin UI.";
+        "Events omitted from Socket.IO's Admin UI because there were too many.";
 };
 
 /// Counters of the private API.
@@ -86,11 +86,11 @@ impl ApiMetrics {
     }
 
     fn write_metrics(&self, page: &mut MetricsPage) {
-        let help = "Answered requests of the private API, by the class of their status.";
+        let help = "Responses of the private API, by status class.";
         let requests = self.requests().into_iter().enumerate().skip(2);
         let requests = requests.map(|(class, count)| ([format!("{class}xx")], count as f64));
         page.family("api_requests_total", help, ["status"], requests);
-        let help = "Emits of the private API, repeats included.";
+        let help = "Emits through the private API, including retries.";
         let emits = [
             ("accepted", &self.emits_accepted),
             ("refused", &self.emits_rejected),
@@ -182,7 +182,8 @@ fn write_shard_metrics(node: &Node, page: &mut MetricsPage) {
         let samples = shards().map(|(index, shard)| ([index], value(&shard.metrics) as f64));
         page.family(name, help, ["shard"], samples);
     }
-    let help = "Commands that wait for a shard, at most 1024. Near that, it does not keep up.";
+    let help =
+        "Commands queued for a shard, at most 1024. Near that limit, the shard is not keeping up.";
     let waiting = shards().map(|(index, shard)| {
         let waiting = shard.mailbox.max_capacity() - shard.mailbox.capacity();
         ([index], waiting as f64)
@@ -196,16 +197,17 @@ fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
         let counts = node.shards.iter().map(|shard| count(&shard.metrics));
         counts.sum::<u64>() as f64
     };
-    let help = "Requests of clients for a namespace. Those put off were told to try again.";
+    let help = "Client requests to connect to a namespace. With outcome put_off, the client was told to \
+         retry.";
     let connects = ConnectOutcome::ALL.map(|it| ([it.name()], sum(&|load| load.connects(it))));
     page.family("connects_total", help, ["outcome"], connects);
     let closes = Reason::ALL.into_iter().map(|reason| {
         let name = reason.name().replace(' ', "_");
         ([name], sum(&|load| load.closes(reason)))
     });
-    let help = "Connections that ended, by the reason.";
+    let help = "Closed connections, by reason.";
     page.family("closes_total", help, ["reason"], closes);
-    let help = "What a limit held back, by the limit's key in [limits].";
+    let help = "Times that a limit was hit, by its key in [limits].";
     let limits = LimitKind::ALL.into_iter();
     let limits = limits.map(|limit| ([limit.key()], node.limits.rejection_count(limit) as f64));
     page.family("limited_total", help, ["limit"], limits);
@@ -214,26 +216,26 @@ fn write_client_metrics(node: &Node, page: &mut MetricsPage) {
 /// Adds the emit metrics and node-wide gauges to `page`.
 fn write_node_metrics(node: &Node, page: &mut MetricsPage) {
     let emits = node.hub().emits.load(Relaxed);
-    let help = "Emits accepted by this node, without those of peers.";
+    let help = "Emits accepted by this node, excluding those from peers.";
     page.metric("emits_total", help, emits as f64);
     let written =
         HistogramSnapshot::merge(node.shards.iter().map(|shard| &shard.metrics.write_latency));
-    let help = "From when the node began to send an event until it was written to its clients. It \
-                begins at the commit of a recoverable event and the arrival of a peer's; the \
-                interval of conflated rooms is left out.";
+    let help = "Time from the start of an event's delivery until it was written to its clients. Starts \
+         at the commit of a recoverable event, or on arrival from a peer. Excludes the interval of \
+         conflated rooms.";
     page.histogram("emit_write_seconds", help, &written);
     let commit_latency = HistogramSnapshot::merge([&*node.hub().commit_latency]);
-    let help = "From when an emit to recoverable rooms was accepted until the history had it.";
+    let help = "Time from accepting an emit to recoverable rooms until the history stored it.";
     page.histogram("emit_keep_seconds", help, &commit_latency);
     let jobs = node.jobs.max_capacity() - node.jobs.capacity();
-    let help = "Jobs of shards that wait for the control plane, at most 4096.";
+    let help = "Shard jobs queued for the control plane, at most 4096.";
     page.metric("jobs", help, jobs as f64);
     let reasons = health::report(node).reasons;
     let samples = health::all_reasons().map(|it| ([it], f64::from(reasons.contains(&it))));
     let help = "1 for each reason why the node is degraded or not ready, as in /health, else 0.";
     page.family("health_reason", help, ["reason"], samples);
     let uptime = node.uptime().as_secs();
-    page.metric("uptime_seconds", "Seconds since the start.", uptime as f64);
+    page.metric("uptime_seconds", "Seconds since startup.", uptime as f64);
     let rooms = node.room_index.registry.len();
     page.metric("rooms", "Rooms with members.", rooms as f64);
 }
@@ -244,16 +246,16 @@ fn write_storage_metrics(store: &Store, page: &mut MetricsPage) {
         Health::Degraded(_) => 1.0,
         Health::Stalled(_) | Health::Failed(_) => 0.0,
     };
-    let help = "2 if storage is well, 1 if it is degraded, 0 if it failed or is stuck.";
+    let help = "2 if storage is healthy, 1 if it is degraded, 0 if it has failed or is stuck.";
     page.metric("storage_health", help, health);
     let stats = store.stats();
-    let help = "Calls to storage in progress, at most 1024.";
+    let help = "Storage calls in flight, at most 1024.";
     page.metric("storage_calls", help, stats.in_flight as f64);
-    let help = "Calls that storage has begun.";
+    let help = "Storage calls started.";
     page.metric("storage_calls_total", help, stats.calls as f64);
-    let help = "Flushes to the disk. Calls that must last share them.";
+    let help = "Disk flushes. Concurrent durable calls share one flush.";
     page.metric("storage_flushes_total", help, stats.flushes as f64);
-    let help = "Free bytes on the disk of the data folder.";
+    let help = "Free bytes on the disk of the data directory.";
     page.metric("storage_free_bytes", help, stats.free_bytes as f64);
 }
 

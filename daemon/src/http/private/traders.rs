@@ -77,15 +77,17 @@ impl TraderRegistry {
         let trader = all
             .get_mut(name)
             .filter(|it| now.saturating_sub(it.reported_at_ms) < COMMAND_TTL_MS);
-        let trader =
-            trader.ok_or_else(|| ApiError::not_found("no such program has reported lately"))?;
+        let trader = trader
+            .ok_or_else(|| ApiError::not_found("no trader of this name has reported recently"))?;
         if trader.report["obeys"] != true {
-            let message =
-                "it takes no orders from this node: its setting `hook_secret` allows that";
+            let message = "this trader does not accept commands from the node; set its `hook_secret` to \
+                 allow them";
             return Err(ApiError::conflict(message));
         }
         if trader.commands.len() >= MAX_PENDING_COMMANDS {
-            return Err(ApiError::conflict("it has not heard of the last ones yet"));
+            return Err(ApiError::conflict(
+                "too many commands are pending for this trader",
+            ));
         }
         let id = format!("page-{now}-{}", trader.commands.len());
         trader.commands.push(FlattenCommand {
@@ -115,7 +117,7 @@ impl TraderRegistry {
 /// Accepts a trader's report, and responds with its pending commands.
 pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
     if body.len() > TRADER_LIMITS.1 {
-        let message = format!("a report may have {} bytes", TRADER_LIMITS.1);
+        let message = format!("a report may have at most {} bytes", TRADER_LIMITS.1);
         return Err(ApiError::invalid_params(message));
     }
     Fields::parse_any(body)?;
@@ -126,7 +128,7 @@ pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
         .record_report(name, Value::Object(report), now_ms());
     match commands {
         None => Err(ApiError::conflict(format!(
-            "{} others are there",
+            "the limit of {} traders has been reached",
             TRADER_LIMITS.0
         ))),
         Some(commands) if commands.is_empty() => Ok(JsonResponse::no_content()),

@@ -61,7 +61,7 @@ fn parse_command(
         Operation::Quote => quote_emit(api, None, param(0), body),
         Operation::UserQuote => quote_emit(api, Some(param(0)), param(1), body),
         _ => Err(ApiError::invalid_params(
-            "`path` is none of the trading profile's; emits stand here as they are",
+            "`path` is not a route of the trading profile; omit it for an ordinary emit",
         )),
     }
 }
@@ -103,7 +103,7 @@ fn quote_emit(
 }
 
 fn require_room(room: Option<String>, channel: &str, owner: &str) -> Result<String, ApiError> {
-    let message = || format!("the channel {channel:?} has no room of {owner} alone");
+    let message = || format!("the channel {channel:?} has no room specific to {owner}");
     room.ok_or_else(|| ApiError::not_found(message()))
 }
 
@@ -122,7 +122,7 @@ fn valid_symbol(rule: Option<&Param>, symbol: &str) -> Result<String, ApiError> 
         None => Some(symbol.to_owned()),
     };
     is_valid.ok_or_else(|| {
-        ApiError::invalid_params("`symbol` is not what the channel's parameter `symbol` allows")
+        ApiError::invalid_params("`symbol` does not match the channel's parameter `symbol`")
     })
 }
 
@@ -134,13 +134,13 @@ fn parse_argument(body: &[u8]) -> Result<Box<RawValue>, ApiError> {
 /// Inserts `symbol` as the first field of a quote, replacing any existing one.
 fn with_symbol(body: &[u8], symbol: &str) -> Result<Box<RawValue>, ApiError> {
     let fields = Fields::parse_any(body)?;
-    let text = |text: &str| serde_json::to_string(text).expect("texts are JSON");
+    let text = |text: &str| serde_json::to_string(text).expect("strings always serialize");
     let mut quote = format!("{{\"{SYMBOL_PARAM}\":{}", text(symbol));
     for (name, value) in fields.iter().filter(|(name, _)| *name != SYMBOL_PARAM) {
         quote.extend([",", &text(name), ":", value.get()]);
     }
     quote.push('}');
-    Ok(RawValue::from_string(quote).expect("it is put together from JSON"))
+    Ok(RawValue::from_string(quote).expect("the quote is built from valid JSON"))
 }
 
 fn build_command(

@@ -43,13 +43,13 @@ pub(super) struct ProxyHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeaderError {
     /// The connection does not start with a header.
-    #[error("it sent no such header")]
+    #[error("the header is missing")]
     Missing,
     /// The header violates the protocol.
-    #[error("its header was not understood")]
+    #[error("the header is malformed")]
     Malformed,
     /// The header's checksum does not match.
-    #[error("its header's checksum was wrong")]
+    #[error("the header's checksum is wrong")]
     Checksum,
 }
 

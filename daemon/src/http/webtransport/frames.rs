@@ -19,7 +19,7 @@ const MAX_OPEN_PACKET_BYTES: u64 = 1024;
 
 /// Error for client data that is not valid Engine.IO framing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is not what Engine.IO speaks")]
+#[error("malformed Engine.IO packet")]
 pub(super) struct MalformedPacket;
 
 /// Decodes a length from the low seven bits of `first` and the bytes in `more`. Returns it with the

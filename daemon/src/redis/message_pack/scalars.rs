@@ -51,8 +51,8 @@ impl Scalar {
         match self {
             Self::Text(text) | Self::Number(text) => Ok(text),
             // Skipping an invalid room could turn the emit into a broadcast.
-            Self::Other(what) => Err(E::custom(format!("a room is {what}"))),
-            other => Err(E::custom(format!("a room is {other:?}"))),
+            Self::Other(what) => Err(E::custom(format!("a room name is {what}"))),
+            other => Err(E::custom(format!("a room name is {other:?}"))),
         }
     }
 }
@@ -136,7 +136,7 @@ impl<'de> Deserialize<'de> for RoomNames {
             type Value = Vec<String>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("the names of rooms")
+                f.write_str("room names")
             }
 
             fn visit_unit<E>(self) -> Result<Vec<String>, E> {
@@ -160,14 +160,14 @@ impl<'de> Deserialize<'de> for RoomNames {
 
             fn visit_bytes<E: Error>(self, value: &[u8]) -> Result<Vec<String>, E> {
                 let text = std::str::from_utf8(value);
-                self.visit_str(text.map_err(|_| E::custom("a room is no text"))?)
+                self.visit_str(text.map_err(|_| E::custom("a room name is not a string"))?)
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Vec<String>, A::Error> {
                 let mut names = Vec::new();
                 while let Some(scalar) = items.next_element::<Scalar>()? {
                     if names.len() == MAX_ROOMS {
-                        let message = format!("it is for more than {MAX_ROOMS} rooms");
+                        let message = format!("the event targets more than {MAX_ROOMS} rooms");
                         return Err(A::Error::custom(message));
                     }
                     names.push(scalar.into_room_name()?);
@@ -181,7 +181,7 @@ impl<'de> Deserialize<'de> for RoomNames {
             ) -> Result<Vec<String>, D::Error> {
                 match Extension::deserialize(it)? {
                     Extension::Undefined => Ok(Vec::new()),
-                    _ => Err(D::Error::custom("a room is no text")),
+                    _ => Err(D::Error::custom("a room name is not a string")),
                 }
             }
         }

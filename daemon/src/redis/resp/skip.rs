@@ -67,7 +67,9 @@ impl Skipper {
                     return Ok(false);
                 }
                 if !bytes.starts_with(b"\r\n") {
-                    return Err(ProtocolError("a word is longer than it says"));
+                    return Err(ProtocolError(
+                        "bulk string is longer than its declared length",
+                    ));
                 }
                 bytes.advance(2);
                 self.arg_bytes_left = None;

@@ -25,7 +25,8 @@ use ring::{hmac, pbkdf2};
 /// connect-mongo's default salt for the Web Crypto format.
 const WEB_CRYPTO_SALT: &[u8] = b"connect-mongo:webcrypto-default-salt";
 
-const WEB_CRYPTO_ROUNDS: NonZeroU32 = NonZeroU32::new(310_000).expect("it is above 0");
+const WEB_CRYPTO_ROUNDS: NonZeroU32 =
+    NonZeroU32::new(310_000).expect("the round count is not zero");
 
 /// Key derivation and MAC parameters of one version range of kruptein 3.
 #[derive(Clone, Copy, PartialEq)]
@@ -38,7 +39,7 @@ struct KrupteinVariant {
 
 impl KrupteinVariant {
     const fn new(rounds: u32, mac_covers_salt_and_nonce: bool, is_raw: bool) -> Self {
-        let rounds = NonZeroU32::new(rounds).expect("it is above 0");
+        let rounds = NonZeroU32::new(rounds).expect("the round count is not zero");
         Self {
             rounds,
             mac_covers_salt_and_nonce,

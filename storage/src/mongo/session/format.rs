@@ -48,10 +48,10 @@ pub struct SessionSummary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedSession {
     /// The document, or a part of it, is not valid BSON.
-    #[error("it is not BSON")]
+    #[error("it is not valid BSON")]
     Bson,
     /// `session` is missing, or is neither a string nor a sub-document.
-    #[error("its field `session` is neither text nor a document")]
+    #[error("its field `session` is neither a string nor a document")]
     Session,
     /// `session` is not JSON. It may be encrypted.
     #[error("its `session` is not JSON; if it is encrypted, session.secret must be set")]
@@ -61,8 +61,8 @@ pub enum MalformedSession {
     Cipher,
     /// The user id is not a string, an integer or an ObjectId.
     #[error(
-        "its user id is neither text, nor a whole number, nor an ObjectId; if `passport.user` is an \
-         object, session.user_field must name the id in it, as in `passport.user.id`"
+        "its user id is not a string, an integer or an ObjectId; if `passport.user` is an object, \
+         set session.user_field to the id inside it, such as `passport.user.id`"
     )]
     User,
     /// `expires` is not a date.
@@ -74,10 +74,10 @@ pub enum MalformedSession {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// The path has an empty segment.
-    #[error("a path is one or more names with dots between, such as passport.user")]
+    #[error("expected one or more names separated by dots, such as passport.user")]
     Path,
     /// The template lacks exactly one placeholder, or has other braces.
-    #[error("needs {SID_PLACEHOLDER} or {SHA256_PLACEHOLDER} once, and no other braces")]
+    #[error("expected exactly one {SID_PLACEHOLDER} or {SHA256_PLACEHOLDER}, and no other braces")]
     DocumentId,
 }
 

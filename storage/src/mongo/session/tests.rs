@@ -43,7 +43,10 @@ fn user(user_field: &str, session: Document) -> Result<Option<String>, Malformed
     let as_document = read(&format, &doc! { "_id": "s", "session": session });
     let user = |read: Result<StoredSession, _>| read.map(|read| read.user);
     let (as_text, as_document) = (user(as_text), user(as_document));
-    assert_eq!(as_text, as_document, "text and sub-document say the same");
+    assert_eq!(
+        as_text, as_document,
+        "JSON string and sub-document yield the same user"
+    );
     as_document
 }
 

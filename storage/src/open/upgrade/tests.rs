@@ -196,22 +196,22 @@ fn upgrade_survives_interruption_at_every_step() {
             }
         };
         let interruptions: [(&str, Interruption<'_>); 6] = [
-            ("while it is written", &|at| {
+            ("while the new files are written", &|at| {
                 fs::create_dir(at.upgrading()).unwrap();
                 copy(&new.sled(), &at.upgrading().join("sled"));
                 fs::write(at.upgrading().join("sled/db"), "half").unwrap();
             }),
-            ("once it is whole", &written),
-            ("when the old part is gone", &|at| {
+            ("after the commit", &written),
+            ("after the old files are removed", &|at| {
                 written(at);
                 fs::remove_dir_all(at.sled()).unwrap();
             }),
-            ("when the first part is in its place", &|at| moved(at, 1)),
-            ("when all are", &|at| {
+            ("after the first part is moved", &|at| moved(at, 1)),
+            ("after all parts are moved", &|at| {
                 moved(at, 2);
                 fs::remove_dir(at.upgraded()).unwrap();
             }),
-            ("while the journals go", &|at| {
+            ("while the old journals are removed", &|at| {
                 moved(at, 2);
                 fs::remove_dir(at.upgraded()).unwrap();
                 let _ = fs::remove_file(at.root.join("sessions/0000000001"));

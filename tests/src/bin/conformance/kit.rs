@@ -184,7 +184,7 @@ impl AppRoutes for Kit {
                 .status(status)
                 .header(CONTENT_TYPE, "application/json")
                 .body(Full::from(reply.to_string()))
-                .expect("status and header are legal")
+                .expect("status and header are valid")
         })
     }
 }
@@ -457,5 +457,5 @@ fn inline_attachments(value: Value, attachments: &[Bytes]) -> Value {
 }
 
 fn to_raw_json(value: &Value) -> Box<RawValue> {
-    serde_json::value::to_raw_value(value).expect("a JSON value is plain JSON")
+    serde_json::value::to_raw_value(value).expect("a JSON value serializes")
 }

@@ -59,7 +59,7 @@ fn main() -> ExitCode {
         .enable_all()
         .build();
     match runtime
-        .expect("a runtime can be made at start")
+        .expect("failed to create the runtime")
         .block_on(run(arguments))
     {
         Ok(()) => ExitCode::SUCCESS,
@@ -94,7 +94,7 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
     if drained.is_clean() {
         Ok(())
     } else {
-        Err(format!("not all was finished: {drained:?}").into())
+        Err(format!("drain did not finish cleanly: {drained:?}").into())
     }
 }
 
@@ -114,7 +114,8 @@ fn configure(
     config.limits.connections_per_minute_per_ip = Some(0);
     config.limits.subscriptions_per_user = 0;
     config.limits.payload = 1_000_000;
-    config.http.origins = vec![tidings::config::Origin::parse("*").ok_or("`*` is an origin")?];
+    config.http.origins =
+        vec![tidings::config::Origin::parse("*").ok_or("failed to parse the origin `*`")?];
     config.drain.spread = Duration::ZERO;
     let (interval, timeout, connect) = match arguments.profile {
         Profile::Suite => (300, 200, 1000),

@@ -14,7 +14,7 @@ const LOGOUT_PROPAGATION_LIMIT: Duration = Duration::from_secs(2);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 async fn wait_for_change_stream(node: &RunningNode) {
-    eventually("changes are told", async || {
+    eventually("logouts are detected by change stream", async || {
         let health = node.health().await;
         health["mongodb"]["logout"]["by"] == "changeStream"
     })
@@ -37,7 +37,12 @@ async fn login_and_logout_apply_on_all_nodes() {
     let mut by_auth = join_all(NAMES.map(|name| cluster[name].connect(&alice.session))).await;
     let by_cookie = NAMES.map(|name| {
         let client = cluster[name].client().header("Cookie", &alice.cookie);
-        async move { client.connect().await.expect("the cookie is enough") }
+        async move {
+            client
+                .connect()
+                .await
+                .expect("failed to connect with the cookie")
+        }
     });
     by_auth.extend(join_all(by_cookie).await);
     let mut others = join_all(NAMES.map(|name| cluster[name].connect(&other.session))).await;

@@ -45,7 +45,7 @@ async fn readers(cluster: &RunningCluster, among: &[&'static str]) -> Vec<&'stat
 
 /// Waits until exactly one node reads the stream, and returns its name.
 async fn wait_for_reader(cluster: &RunningCluster, among: &[&'static str]) -> &'static str {
-    eventually("one node reads", async || {
+    eventually("exactly one node reads the stream", async || {
         readers(cluster, among).await.len() == 1
     })
     .await;
@@ -70,7 +70,7 @@ async fn assert_reader_failover(is_killed: bool) {
     let names = cluster.names();
     let first = wait_for_reader(&cluster, &names).await;
     let rows = mongo.database().collection::<Document>("tidings_leases");
-    eventually("the stream has begun", async || {
+    eventually("the lease has a resume token", async || {
         let count = rows.count_documents(doc! { "token": { "$exists": true } });
         count.await.is_ok_and(|count| count == 1)
     })
@@ -87,7 +87,7 @@ async fn assert_reader_failover(is_killed: bool) {
     let writing = tokio::spawn(async move {
         for n in 0..TRADES {
             let trade = doc! { "_id": n, "userId": "alice" };
-            trades.insert_one(trade).await.expect("MongoDB writes");
+            trades.insert_one(trade).await.expect("failed to insert");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });
@@ -101,7 +101,7 @@ async fn assert_reader_failover(is_killed: bool) {
         let lease = rows
             .find_one(doc! {})
             .await
-            .expect("MongoDB reads")
+            .expect("failed to read the lease")
             .expect("a lease");
         let holder = lease.get_str("holder").expect("a holder");
         assert!(
@@ -109,7 +109,7 @@ async fn assert_reader_failover(is_killed: bool) {
             "{lease}"
         );
     }
-    writing.await.expect("all is written");
+    writing.await.expect("writer task failed");
     for client in &mut clients {
         for n in 0..TRADES {
             let event = client.expect("trade:executed").await;
@@ -130,7 +130,7 @@ async fn no_gap_between_snapshot_and_live_events_across_nodes() {
     let writing = async {
         for n in 0..TICKS {
             let tick = doc! { "_id": n, "userId": "alice" };
-            ticks.insert_one(tick).await.expect("MongoDB writes");
+            ticks.insert_one(tick).await.expect("failed to insert");
             let emit = json!({"room": "ticks:alice", "event": "tick", "data": n});
             cluster["a"].emit(emit).await;
         }
@@ -152,7 +152,7 @@ async fn no_gap_between_snapshot_and_live_events_across_nodes() {
         while next < TICKS {
             let n = client.expect("tick").await.args[0].as_i64();
             let n = n.expect("a number");
-            assert!(n <= next, "after {next} came {n}");
+            assert!(n <= next, "gap: expected at most {next}, got {n}");
             next = next.max(n + 1);
         }
     }

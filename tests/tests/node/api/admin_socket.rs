@@ -8,8 +8,8 @@ use super::*;
 async fn admin_socket_is_owner_only() {
     let node = Node::new().start().await;
     let sockets: Vec<_> = std::fs::read_dir(node.data_dir())
-        .expect("the folder is there")
-        .map(|entry| entry.expect("it can be read"))
+        .expect("read data dir")
+        .map(|entry| entry.expect("read succeeds"))
         .filter(|entry| {
             entry
                 .path()
@@ -20,7 +20,7 @@ async fn admin_socket_is_owner_only() {
     assert_eq!(sockets.len(), 1);
     let mode = sockets[0]
         .metadata()
-        .expect("it is there")
+        .expect("file exists")
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o600);

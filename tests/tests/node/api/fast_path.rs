@@ -21,12 +21,14 @@ fn broadcast_request(number: usize, extra_headers: &str) -> String {
 }
 
 async fn send(http: &mut RawHttp, text: &str) {
-    http.send_bytes(text.as_bytes()).await.expect("it is open");
+    http.send_bytes(text.as_bytes())
+        .await
+        .expect("connection is open");
 }
 
 async fn round_trip(http: &mut RawHttp, request: &str) -> Response {
     send(http, request).await;
-    http.response().await.expect("it is answered")
+    http.response().await.expect("receive response")
 }
 
 /// Opens a connection and hands it to hyper by sending a request that the fast path does not
@@ -76,7 +78,7 @@ async fn fast_path_responses_match_hyper() {
         assert_eq!(responses.each_ref().map(is_from_hyper), [false, true]);
         let [one, other] = responses.each_mut().map(|response| {
             assert_eq!(response.status, status, "{request}: {}", response.text());
-            let date = response.header("date").expect("it has a date");
+            let date = response.header("date").expect("Date header");
             assert!(date.len() == 29 && date.ends_with(" GMT"), "{date}");
             response.headers.retain(|(name, _)| name != "date");
             response.headers.sort();
@@ -105,11 +107,11 @@ async fn pipelined_requests_keep_order_for_any_chunking() {
     for chunk in [all.len(), 200, 100, 7] {
         let mut http = RawHttp::connect(node.private()).await;
         for chunk in all.as_bytes().chunks(chunk) {
-            http.send_bytes(chunk).await.expect("it is open");
+            http.send_bytes(chunk).await.expect("connection is open");
             sleep(Duration::from_millis(2)).await;
         }
         for number in 0..4 {
-            let response = http.response().await.expect("it is answered");
+            let response = http.response().await.expect("receive response");
             assert_eq!(
                 response.status,
                 202,
@@ -164,13 +166,20 @@ async fn link_upgrade_can_follow_fast_path_request() {
         b"\x82\x81\0\0\0\0x",
     ]
     .concat();
-    http.send_bytes(&bytes).await.expect("it is open");
-    assert_eq!(http.response().await.expect("it is open").status, 202);
-    assert_eq!(http.response().await.expect("it is open").status, 101);
+    http.send_bytes(&bytes).await.expect("connection is open");
+    assert_eq!(
+        http.response().await.expect("connection is open").status,
+        202
+    );
+    assert_eq!(
+        http.response().await.expect("connection is open").status,
+        101
+    );
     let (mut stream, mut received) = http.into_parts();
     let end = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut received);
     let end = tokio::time::timeout(Duration::from_secs(8), end).await;
-    end.expect("it has heard that").expect("it ends in order");
+    end.expect("node closes the link after the invalid message")
+        .expect("connection closes cleanly");
 }
 
 #[tokio::test]
@@ -191,7 +200,7 @@ async fn in_flight_request_is_answered_during_drain() {
     send(&mut http, &request).await;
     alice.expect("ask").await;
     let (response, status) = tokio::join!(http.response(), node.term());
-    let response = response.expect("it is answered");
+    let response = response.expect("receive response");
     assert_eq!(response.json()["missing"], json!([alice.sid()]));
     assert!(!is_from_hyper(&response));
     assert!(idle.wait_for_close().await && http.wait_for_close().await);

@@ -45,10 +45,12 @@ async fn stream_sends_100_continue_and_rejects_gzip() {
         "POST /api/v1/emit/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {API_KEY}\r\n\
          Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n"
     );
-    http.send_bytes(head.as_bytes()).await.expect("it is open");
+    http.send_bytes(head.as_bytes())
+        .await
+        .expect("connection is open");
     let mut status = [0; 12];
     let read = http.into_parts().0.read_exact(&mut status).await;
-    read.expect("it responds");
+    read.expect("receive response");
     assert_eq!(&status, b"HTTP/1.1 100");
     let encoded = post(
         &node,

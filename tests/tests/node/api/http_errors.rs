@@ -69,7 +69,7 @@ async fn drain_ends_open_stream_with_error_line() {
     let mut alice = node.connect_new_session("alice").await;
     let mut http = open_stream(&node, API_KEY, &mut alice).await;
     let (response, status) = tokio::join!(http.response(), node.term());
-    let response = response.expect("the stream ends in good order");
+    let response = response.expect("stream ends cleanly");
     assert_stream_ended(&response, "draining");
     assert!(status.success(), "{status} {}", node.log());
 }

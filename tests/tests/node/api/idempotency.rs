@@ -32,7 +32,7 @@ async fn duplicate_of_emit_with_ack_waits_for_original() {
         // Give the duplicate request time to arrive.
         tokio::time::sleep(Duration::from_millis(200)).await;
         alice
-            .ack(event.id.expect("an answer is wanted"), json!([7]))
+            .ack(event.id.expect("event has an ack id"), json!([7]))
             .await;
     };
     let (first, second, ()) = tokio::join!(

@@ -18,7 +18,7 @@ async fn socket_lists_are_paginated() {
         for expected in [2, 2, 1] {
             let (status, page) = node.api("GET", &path, Value::Null).await;
             assert_eq!((status, &page["count"]), (200, &json!(5)), "{page}");
-            let sockets = page["sockets"].as_array().expect("a list");
+            let sockets = page["sockets"].as_array().expect("JSON array");
             assert_eq!(sockets.len(), expected, "{page}");
             seen.extend(sockets.iter().map(|socket| socket["id"].clone()));
             match page["next"].as_str() {
@@ -38,7 +38,7 @@ async fn socket_details_contain_no_secrets() {
     let node = Node::new().start().await;
     let alice = node.connect_new_session("alice").await;
     let socket = node.get(&format!("/api/v1/sockets/{}", alice.sid())).await;
-    let mut fields: Vec<_> = socket.as_object().expect("an object").keys().collect();
+    let mut fields: Vec<_> = socket.as_object().expect("JSON object").keys().collect();
     fields.sort();
     let expected = [
         "id",

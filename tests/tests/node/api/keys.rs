@@ -39,7 +39,9 @@ async fn revoking_key_rejects_requests_and_ends_open_streams() {
     let mut http = open_stream(&node, &key, &mut alice).await;
     node.run_ok(&["key", "revoke", &id], "");
     let response = tokio::time::timeout(Duration::from_secs(10), http.response()).await;
-    let response = response.expect("the stream ends").expect("in good order");
+    let response = response
+        .expect("the stream ends")
+        .expect("stream ends cleanly");
     assert_stream_ended(&response, "unauthorized");
     let response = node.request_with_key(&key, "GET", "/api/v1/emit", "").await;
     assert_eq!(response.status, 405);
@@ -64,7 +66,7 @@ async fn key_guessing_is_rate_limited() {
                 .await,
         );
     }
-    let last = last.expect("eleven answers");
+    let last = last.expect("at least one response");
     assert_eq!(last.status, 429, "{}", last.text());
     assert_eq!(last.json()["error"]["code"], "rate_limited");
     let retry_after: u64 = last

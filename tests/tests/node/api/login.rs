@@ -41,13 +41,13 @@ async fn login_creates_session_and_cookie_and_logout_ends_both() {
         .auth(session.clone())
         .connect()
         .await
-        .expect("it is valid");
+        .expect("connect with valid session");
     let mut by_cookie = node
         .client()
         .header("Cookie", cookie)
         .connect()
         .await
-        .expect("it is valid");
+        .expect("connect with valid session");
     let response = post(&node, "/auth/logout", &[("Cookie", cookie)], &Value::Null).await;
     assert_eq!(response.status, 204);
     assert!(

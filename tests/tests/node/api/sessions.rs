@@ -84,7 +84,7 @@ async fn validation_error_names_the_field() {
         ),
         (
             json!({"userId": "a", "user": "b"}),
-            "there is no field `user`; known are `userId`, `ttl`, `sessionID`",
+            "unknown field `user`; allowed fields: `userId`, `ttl`, `sessionID`",
         ),
     ] {
         let (status, response) = node.api("POST", "/api/v1/sessions", body.clone()).await;

@@ -10,12 +10,15 @@ async fn stream_responds_to_each_line_immediately() {
     let node = Node::new().start().await;
     let mut stream = TcpStream::connect(node.private())
         .await
-        .expect("it listens");
+        .expect("TCP connect");
     let head = format!(
         "POST /api/v1/emit/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {API_KEY}\r\n\
          Transfer-Encoding: chunked\r\n\r\n"
     );
-    stream.write_all(head.as_bytes()).await.expect("it is open");
+    stream
+        .write_all(head.as_bytes())
+        .await
+        .expect("connection is open");
     let mut received = String::new();
     for room in ["live", "trades:alice", "live"] {
         let line = format!("{}\n", json!({"room": room, "event": "e", "id": room}));
@@ -23,13 +26,16 @@ async fn stream_responds_to_each_line_immediately() {
         stream
             .write_all(chunk.as_bytes())
             .await
-            .expect("it is open");
+            .expect("connection is open");
         let expected = format!("\"id\":\"{room}\"");
         received.clear();
         while !received.contains(&expected) {
             let mut bytes = vec![0; 4096];
             let read = tokio::time::timeout(Duration::from_secs(5), stream.read(&mut bytes));
-            let len = read.await.expect("an answer in time").expect("it is open");
+            let len = read
+                .await
+                .expect("response before timeout")
+                .expect("connection is open");
             assert_ne!(len, 0, "the stream ended");
             received.push_str(std::str::from_utf8(&bytes[..len]).expect("text"));
         }

@@ -28,7 +28,7 @@ async fn expect_disconnect(client: &mut SioClient) {
     let start = Instant::now();
     assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     let took = start.elapsed();
-    assert!(took < MAX_LOGOUT_DELAY, "it took {took:?}");
+    assert!(took < MAX_LOGOUT_DELAY, "disconnect took {took:?}");
 }
 
 async fn delete_and_expect_disconnect(client: &mut SioClient, database: &Database, session: &str) {
@@ -74,7 +74,10 @@ async fn standalone_server_detects_logout_by_polling() {
     let mut bob_client = node.connect(&bob).await;
     wait_for_logout_detection(&node, "recheck").await;
     let message = mongodb_health(&node).await["logout"]["message"].clone();
-    assert!(message.to_string().contains("no replica set"), "{message}");
+    assert!(
+        message.to_string().contains("not a replica set"),
+        "{message}"
+    );
     delete_and_expect_disconnect(&mut client, &database, "a").await;
     assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
     // Reusing the session id for another user ends Bob's session.
@@ -93,7 +96,7 @@ async fn relogin_with_same_session_id_is_accepted_promptly() {
     assert_eq!(connect_error_code(&node, &alice).await, "invalid_session");
     store_session(&database, "a", "alice").await;
     let start = Instant::now();
-    eventually("the new login counts", async || {
+    eventually("the new login is accepted", async || {
         node.client().auth(alice.auth()).connect().await.is_ok()
     })
     .await;
@@ -141,8 +144,8 @@ async fn logouts_are_detected_during_and_after_bulk_update() {
         };
         clients.push(node.connect(&session).await);
     }
-    let mut unaffected = clients.pop().expect("there are 22");
-    let mut later = clients.pop().expect("there are 21");
+    let mut unaffected = clients.pop().expect("at least one client");
+    let mut later = clients.pop().expect("at least one client");
     let visitor = json!({"cookie": {"originalMaxAge": null}}).to_string();
     let logged_out: Vec<_> = (0..20).map(|n| (n * 130).to_string()).collect();
     let is_logged_out = doc! { "$in": ["$_id", logged_out] };
@@ -154,19 +157,19 @@ async fn logouts_are_detected_during_and_after_bulk_update() {
     assert_eq!(
         result.expect("sessions can be changed").modified_count,
         3000,
-        "all of them change"
+        "all sessions must be modified"
     );
     for client in &mut clients {
         assert_eq!(client.wait_for_end().await, SocketEnd::Disconnected);
     }
     let took = start.elapsed();
-    assert!(took < Duration::from_secs(10), "it took {took:?}");
+    assert!(took < Duration::from_secs(10), "disconnects took {took:?}");
     let change = doc! { "$set": { "session": visitor } };
     let result = sessions.update_one(doc! { "_id": "2600" }, change).await;
     assert_eq!(
         result.expect("a session can be changed").modified_count,
         1,
-        "one changes"
+        "one session must be modified"
     );
     assert_eq!(later.wait_for_end().await, SocketEnd::Disconnected);
     unaffected.assert_silent_for(SILENCE_PERIOD).await;
@@ -189,9 +192,9 @@ async fn logout_during_read_failure_is_applied_later() {
     assert_eq!(
         result.expect("a session can be changed").modified_count,
         1,
-        "one changes"
+        "one session must be modified"
     );
-    eventually("it is read again, which fails", async || {
+    eventually("rereading the session fails", async || {
         metric_value(&node, failed).await >= before + 2.0
     })
     .await;
@@ -230,7 +233,7 @@ async fn lost_resume_token_rechecks_all_sessions() {
     mongod
         .fail(FailPoint::commands(["getMore"]).with_code(286))
         .await;
-    eventually("a round is made", async || {
+    eventually("all sessions are rechecked", async || {
         metric_value(&node, "tidings_mongodb_session_rounds_total").await > rounds
     })
     .await;

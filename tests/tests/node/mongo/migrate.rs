@@ -21,9 +21,9 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
 
     let (status, output, error) = node.command(&["migrate", "--dry-run"], "");
     assert!(status.success(), "{error}");
-    assert!(output.contains("would be made"), "{output}");
+    assert!(output.contains("would be created"), "{output}");
     assert!(
-        output.contains("WARNING: sessions has no index"),
+        output.contains("WARNING: sessions has no TTL index"),
         "{output}"
     );
     assert!(indexes(&database, "trades").await.is_empty());
@@ -32,7 +32,7 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
     let (first, second) = std::thread::scope(|scope| {
         let migrate = || node.command(&["migrate"], "");
         let other = scope.spawn(migrate);
-        (migrate(), other.join().expect("it does not panic"))
+        (migrate(), other.join().expect("task does not panic"))
     });
     for (status, output, error) in [&first, &second] {
         assert!(status.success(), "{output}{error}");
@@ -51,9 +51,9 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
         .options(expire);
     let sessions = database.collection::<Document>("sessions");
     let created = sessions.create_index(model.build()).await;
-    created.expect("MongoDB makes indexes");
+    created.expect("create index");
     let output = node.run_ok(&["migrate"], "");
-    assert!(output.contains("there: userId_1__id_-1"), "{output}");
+    assert!(output.contains("exists: userId_1__id_-1"), "{output}");
     assert!(!output.contains("WARNING"), "{output}");
 
     let newer = doc! { "$set": { "version": 99_i64 } };
@@ -62,7 +62,10 @@ async fn migrate_creates_missing_indexes_and_reports_existing() {
     assert_eq!(changed.await.expect("MongoDB writes").modified_count, 1);
     let (status, _, error) = node.command(&["migrate"], "");
     assert_eq!(status.code(), Some(1));
-    assert!(error.contains("the database is of version 99"), "{error}");
+    assert!(
+        error.contains("the database is at migration version 99"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -100,7 +103,7 @@ async fn migrate_needs_no_index_privilege_on_sessions() {
         ],
     };
     let created = database.run_command(role).await;
-    created.expect("a role can be made");
+    created.expect("create role");
     mongod
         .add_user(
             "app",
@@ -115,7 +118,7 @@ async fn migrate_needs_no_index_privilege_on_sessions() {
         .config("mongodb.timeout", "15s");
     let (status, output, error) = node.command(&["migrate"], "");
     assert!(status.success(), "{error}");
-    assert!(output.contains("cannot be told"), "{output}");
+    assert!(output.contains("cannot check whether"), "{output}");
     assert!(indexes(&database, "trades").await.len() == 2, "{output}");
 
     let node = node.start().await;

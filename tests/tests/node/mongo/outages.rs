@@ -27,7 +27,7 @@ async fn assert_not_blocked(node: &RunningNode, client: &mut tidings_tests::SioC
 
 /// Retries until `session` connects, as a reconnecting client would.
 async fn wait_until_connectable(node: &RunningNode, session: &SessionCreds) {
-    eventually("it connects by itself", async || {
+    eventually("the session can connect", async || {
         node.client().auth(session.auth()).connect().await.is_ok()
     })
     .await;
@@ -45,7 +45,10 @@ async fn node_starts_without_mongodb_and_reports_outage() {
     assert!(message.contains("cannot be reached"), "{message}");
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let later = mongodb_health(&node).await;
-    assert_eq!(later["since"], first["since"], "it is the same trouble");
+    assert_eq!(
+        later["since"], first["since"],
+        "the start of the outage must not change"
+    );
     mongod.start_again().await;
     wait_for_mongodb_health(&node, true).await;
     assert_eq!(node_status(&node).await, "ok");
@@ -146,13 +149,16 @@ async fn server_errors_do_not_invalidate_sessions() {
         let deleted = sessions.delete_many(doc! {}).await;
         deleted.expect("sessions can be deleted");
         wait_for_logout_detection(&node, "changeStream").await;
-        eventually("nothing is known of it", async || {
-            let refused = node.client().auth(bob.auth()).connect().await;
-            matches!(
-                refused,
-                Err(tidings_tests::sio::ConnectFailure::ConnectError(_))
-            )
-        })
+        eventually(
+            "the deleted session is evicted from the cache",
+            async || {
+                let refused = node.client().auth(bob.auth()).connect().await;
+                matches!(
+                    refused,
+                    Err(tidings_tests::sio::ConnectFailure::ConnectError(_))
+                )
+            },
+        )
         .await;
         store_session(&database, "b", "bob").await;
     }
@@ -196,12 +202,12 @@ async fn malformed_session_is_reported_until_fixed() {
     let (database, node) = start_with_shared_mongod().await;
     let bob = store_session(&database, "b", "bob").await;
     for session in [json!("{"), json!(5), json!({"userId": [1]})] {
-        let session = mongodb::bson::serialize_to_bson(&session).expect("JSON is BSON");
+        let session = mongodb::bson::serialize_to_bson(&session).expect("convert JSON to BSON");
         upsert_session(&database, doc! { "_id": "b", "session": session }).await;
         assert_connect_unavailable(&node, &bob).await;
     }
     let message = mongodb_health(&node).await["message"].to_string();
-    assert!(message.contains("user id is neither text"), "{message}");
+    assert!(message.contains("user id is not a string"), "{message}");
     assert_eq!(node_status(&node).await, "degraded");
     // A change event can cause extra reads, so this is a lower bound.
     let malformed = metric_value(&node, "tidings_mongodb_sessions_malformed_total").await;
@@ -270,7 +276,7 @@ async fn tls_connection_requires_trusted_certificate() {
     wait_for_mongodb_health(&node, true).await;
     assert!(!node.log().contains("its-password"));
 
-    let untrusted = uri.split("&tlsCAFile").next().expect("an end");
+    let untrusted = uri.split("&tlsCAFile").next().expect("URI prefix");
     let node = node_with_mongodb(untrusted)
         .config("mongodb.timeout", "1s")
         .start()

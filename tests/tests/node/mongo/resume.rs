@@ -25,10 +25,14 @@ async fn start(uri: &str, stream: &str, database: &Database) -> RunningNode {
     let node = Node::new().config("mongodb.uri", uri).tables(stream);
     let node = node.start().await;
     let leases = database.collection::<Document>("tidings_leases");
-    eventually_within(STREAM_TIMEOUT, "the stream has begun", async || {
-        let started = leases.find_one(doc! { "token": { "$exists": true } }).await;
-        started.is_ok_and(|lease| lease.is_some())
-    })
+    eventually_within(
+        STREAM_TIMEOUT,
+        "the stream has a resume token",
+        async || {
+            let started = leases.find_one(doc! { "token": { "$exists": true } }).await;
+            started.is_ok_and(|lease| lease.is_some())
+        },
+    )
     .await;
     node
 }
@@ -121,7 +125,7 @@ async fn stream_resumes_from_change_excluded_by_new_filter() {
     let token = inserts
         .try_next()
         .await
-        .expect("it reads")
+        .expect("read change stream")
         .expect("a change")
         .id;
     let token = mongodb::bson::serialize_to_bson(&token).expect("a document");
@@ -145,11 +149,14 @@ async fn slow_get_more_is_awaited_and_reported_as_lag() {
     let slow = FailPoint::commands(["getMore"]).with_delay(Duration::from_secs(8));
     mongod.fail(slow).await;
     let lag = async || mongodb_health(&node).await["streams"][0]["lagSeconds"].as_u64();
-    eventually_within(STREAM_TIMEOUT, "it lags", async || lag().await >= Some(7)).await;
+    eventually_within(STREAM_TIMEOUT, "the stream reports lag", async || {
+        lag().await >= Some(7)
+    })
+    .await;
     insert_documents(&database, "trades", [doc! { "_id": 1, "n": 1 }]).await;
     mongod.clear_fail_point().await;
     expect_emitted_ids(&node, &[1]).await;
-    eventually_within(STREAM_TIMEOUT, "it catches up", async || {
+    eventually_within(STREAM_TIMEOUT, "the stream catches up", async || {
         lag().await <= Some(3)
     })
     .await;
@@ -206,10 +213,10 @@ async fn stream_filter_agrees_with_mongodb_find() {
         .sort(doc! { "_id": 1 })
         .await;
     let found: Vec<Document> = found
-        .expect("it reads")
+        .expect("run query")
         .try_collect()
         .await
-        .expect("it reads");
+        .expect("read cursor");
     let ids: Vec<i64> = found
         .iter()
         .map(|it| it.get_i32("_id").expect("an id").into())

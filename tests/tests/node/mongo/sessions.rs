@@ -22,7 +22,7 @@ async fn assert_express_login_works(node: Node, uri: &str, args: &[&str]) {
     let alice = express.login("alice").await;
     let mut by_auth = node.connect(&alice.session).await;
     let by_cookie = node.client().header("Cookie", &alice.cookie);
-    let mut by_cookie = by_cookie.connect().await.expect("the cookie is enough");
+    let mut by_cookie = by_cookie.connect().await.expect("connect with cookie");
     node.emit(json!({"user": "alice", "event": "hello", "data": 1}))
         .await;
     by_auth.expect("hello").await;

@@ -42,9 +42,9 @@ async fn trading_snapshots_contain_users_documents() {
     assert_eq!(ack["snapshot"], expected, "{ack}");
     assert_eq!(ack["joined"], json!(["portfolio:alice"]));
     let ack = alice.call("subscribe:trades", Value::Null).await;
-    let trades = ack["snapshot"].as_array().expect("a list");
-    assert_eq!(trades.len(), 50, "the newest only");
-    assert_eq!(trades[0]["_id"], 59, "the newest first");
+    let trades = ack["snapshot"].as_array().expect("JSON array");
+    assert_eq!(trades.len(), 50, "only the newest 50 trades");
+    assert_eq!(trades[0]["_id"], 59, "newest trade first");
 
     node.post_trade("alice", json!({"n": 60})).await;
     assert_eq!(alice.expect("trade:executed").await.args[0]["n"], 60);
@@ -103,7 +103,10 @@ async fn snapshot_precedes_events_emitted_during_read() {
     client.send("420[\"subscribe:trades\"]".to_owned()).await;
     client.send("421[\"nothing\"]".to_owned()).await;
     let first = client.text_skipping_pings().await;
-    assert!(first.starts_with("431["), "others are answered: {first}");
+    assert!(
+        first.starts_with("431["),
+        "other events must not wait for the snapshot: {first}"
+    );
     for n in 0..3 {
         node.post_trade("alice", json!({"n": n})).await;
     }
@@ -144,7 +147,7 @@ async fn no_gap_between_snapshot_and_later_events() {
     };
     let ((), subscribers) = tokio::join!(writing, reading);
     for (mut client, ack) in subscribers {
-        let snapshot = ack["snapshot"].as_array().expect("a list");
+        let snapshot = ack["snapshot"].as_array().expect("JSON array");
         let mut next = snapshot
             .first()
             .map_or(0, |newest| newest["_id"].as_i64().expect("a number") + 1);
@@ -153,7 +156,7 @@ async fn no_gap_between_snapshot_and_later_events() {
             let n = event.args[0]["n"].as_i64().expect("a number");
             assert!(
                 n <= next,
-                "after {next} of the snapshot and events came {n}"
+                "gap after snapshot: expected at most {next}, got {n}"
             );
             next = next.max(n + 1);
         }
@@ -186,7 +189,7 @@ async fn failed_snapshot_rolls_back_subscription() {
     mongod.freeze();
     let request = alice.call("subscribe:portfolio", Value::Null);
     let ack = tokio::time::timeout(Duration::from_secs(5), request).await;
-    let ack = ack.expect("there is a deadline");
+    let ack = ack.expect("snapshot read times out");
     assert_eq!(ack["error"]["code"], "unavailable", "{ack}");
     mongod.thaw();
     // The earlier subscription to this channel is still active.
@@ -205,7 +208,7 @@ async fn oversized_snapshot_is_rejected() {
     let ack = alice.call("subscribe:trades", Value::Null).await;
     assert_eq!(ack["error"]["code"], "too_large", "{ack}");
     let ack = alice.call("subscribe:portfolio", Value::Null).await;
-    assert_eq!(ack["ok"], true, "it is still there: {ack}");
+    assert_eq!(ack["ok"], true, "the client must stay connected: {ack}");
 }
 
 /// Mongoose stores user references as ObjectIds.

@@ -105,7 +105,10 @@ async fn changes_are_emitted_to_rooms_named_by_documents() {
     let changed = portfolios.update_one(doc! { "_id": 1 }, change).await;
     changed.expect("MongoDB writes");
     let event = alice.expect("portfolio:updated").await;
-    assert_eq!(event.args[0]["cash"], 6.5, "the whole document: {event:?}");
+    assert_eq!(
+        event.args[0]["cash"], 6.5,
+        "expected the full document: {event:?}"
+    );
     assert_eq!(event.args[0]["owner"]["id"], "alice");
     alice.assert_silent_for(SILENCE_PERIOD).await;
 }
@@ -175,7 +178,7 @@ async fn lost_change_history_is_reported() {
         .fail(FailPoint::commands(["aggregate"]).with_code(286))
         .await;
     node.start_again().await;
-    eventually("it says so", async || {
+    eventually("the lost history is reported", async || {
         stream_health(&node, "executed").await["lost"] == 1
     })
     .await;
@@ -240,13 +243,13 @@ fields = ["n"]
 async fn standalone_server_is_reported_once_per_stream() {
     let mongod = Mongod::standalone().await;
     let node = node(&mongod.uri("app")).start().await;
-    eventually("health says so", async || {
+    eventually("health reports the missing replica set", async || {
         let view = mongodb_health(&node).await;
-        view["message"].to_string().contains("no replica set")
+        view["message"].to_string().contains("not a replica set")
     })
     .await;
-    eventually("both streams say so", async || {
-        node.log().matches("the stream cannot be read").count() == 2
+    eventually("both streams log the error", async || {
+        node.log().matches("cannot open the change stream").count() == 2
     })
     .await;
     // Wait longer than the retry delay of a broken stream.
@@ -256,6 +259,10 @@ async fn standalone_server_is_reported_once_per_stream() {
     }
     wait_for_mongodb_health(&node, false).await;
     let log = node.log();
-    assert_eq!(log.matches("the stream cannot be read").count(), 2, "{log}");
+    assert_eq!(
+        log.matches("cannot open the change stream").count(),
+        2,
+        "{log}"
+    );
     assert!(!log.contains("the stream broke off"), "{log}");
 }

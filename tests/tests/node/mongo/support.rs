@@ -130,7 +130,7 @@ pub(crate) async fn wait_for_mongodb_health(node: &RunningNode, healthy: bool) {
 
 /// Waits until the node detects logouts by `method`: `changeStream`, `recheck` or `nothing`.
 pub(crate) async fn wait_for_logout_detection(node: &RunningNode, method: &str) {
-    let description = format!("logouts are noticed by {method}");
+    let description = format!("logouts are detected by {method}");
     eventually(&description, async || {
         mongodb_health(node).await["logout"]["by"] == method
     })
@@ -142,7 +142,7 @@ pub(crate) async fn metric_value(node: &RunningNode, name: &str) -> f64 {
     let text = node.metrics().await;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let value = line.unwrap_or_else(|| panic!("no {name} in {text}"));
-    value.trim().parse().expect("a figure is a number")
+    value.trim().parse().expect("numeric metric value")
 }
 
 /// Returns the code of the CONNECT_ERROR with which `session` is rejected.
@@ -155,7 +155,7 @@ pub(crate) async fn connect_error_code(node: &RunningNode, session: &SessionCred
 pub(crate) async fn assert_connect_unavailable(node: &RunningNode, session: &SessionCreds) {
     match node.client().auth(session.auth()).connect().await {
         Err(ConnectFailure::Closed(_)) => {}
-        Err(other) => panic!("it should be told to come again, was {other:?}"),
-        Ok(_) => panic!("it should be told to come again, but it connected"),
+        Err(other) => panic!("expected a retryable close, got {other:?}"),
+        Ok(_) => panic!("expected a retryable close, but the client connected"),
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn decide(
         |order: &&Order| !order.filled.is_zero() && now < order.updated_at + POSITION_LAG_MS;
     if let Some(order) = orders.iter().find(is_new) {
         return CloseDecision::Wait(format!(
-            "whether the broker counts the fills of {} in {symbol}",
+            "waiting for the position to include the fills of {} in {symbol}",
             order.id
         ));
     }

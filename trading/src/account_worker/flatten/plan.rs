@@ -55,7 +55,7 @@ pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarg
         } else if !cover.is_zero() {
             (free, Some("they cover a written option"))
         } else if held < lot {
-            (Decimal::ZERO, Some("this broker trades whole shares"))
+            (Decimal::ZERO, Some("this broker trades whole shares only"))
         } else {
             (free, None)
         };

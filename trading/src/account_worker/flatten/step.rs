@@ -74,7 +74,7 @@ impl AccountWorker {
                 && protects_retained_position(&targets, &request.symbol, &stock, Some(request.side))
         });
         let Some(job) = &self.save_stops(job, &targets, &own, &external) else {
-            return Ok(StepStatus::Working("its stops cannot be saved".into()));
+            return Ok(StepStatus::Working("failed to save the stops".into()));
         };
         for order in &own {
             self.cancel(&order.id).await?;
@@ -112,9 +112,9 @@ impl AccountWorker {
             let decision = match obstacle {
                 _ if open.contains(symbol) => continue,
                 Some(what) => CloseDecision::KeepOpen(what),
-                None if before != Some(quantity) => {
-                    CloseDecision::Wait(format!("whether {symbol} stays as it is"))
-                }
+                None if before != Some(quantity) => CloseDecision::Wait(format!(
+                    "waiting for the position in {symbol} to be stable"
+                )),
                 None => decide(
                     position,
                     &self.orders_for_symbol(symbol),
@@ -131,10 +131,10 @@ impl AccountWorker {
                     match self.restore_stops(job, position, &retained).await? {
                         RestoreOutcome::NotNeeded => left.push(what),
                         RestoreOutcome::Pending => {
-                            pending.push(format!("the stop for {symbol} is placed again"))
+                            pending.push(format!("restoring the stop for {symbol}"))
                         }
                         RestoreOutcome::Working => {
-                            left.push(format!("{what} (their stop was placed again)"))
+                            left.push(format!("{what} (their stop was restored)"))
                         }
                         RestoreOutcome::Failed => left.push(format!("{what} (WITHOUT their stop)")),
                     }
@@ -201,7 +201,7 @@ impl AccountWorker {
         progress: &mut FlattenProgress,
     ) -> Result<(Vec<ListedOrder>, Vec<CloseTarget>), String> {
         let listed = self.broker.list_orders(true).await;
-        let listed = listed.map_err(|error| format!("the broker's list of orders: {error}"))?;
+        let listed = listed.map_err(|error| format!("failed to list orders: {error}"))?;
         let mut external = self.book().filter_external(listed);
         for order in external.iter_mut().filter(|it| it.instrument.is_tradable()) {
             match self.broker.instrument_id(&order.symbol).await {
@@ -215,7 +215,7 @@ impl AccountWorker {
             return Ok((external, Vec::new()));
         }
         let funds = self.account_snapshot().await;
-        let funds = funds.map_err(|error| format!("the broker's positions: {error}"))?;
+        let funds = funds.map_err(|error| format!("failed to fetch positions: {error}"))?;
         let mut positions = funds.positions;
         let mut error = None;
         for position in positions
@@ -361,7 +361,7 @@ impl AccountWorker {
             .in_progress()
             .is_none_or(|it| it.order_id_prefix != job.order_id_prefix)
         {
-            return Ok("it was called off".into());
+            return Ok("flattening was aborted".into());
         }
         match self
             .place(

@@ -273,7 +273,7 @@ async fn stops_are_restored_if_close_is_rejected() {
         let left = flatten(worker, false).await;
         assert_eq!(
             left,
-            "10 AAPL are still held: the stock is halted (their stop was placed again)"
+            "10 AAPL are still held: the stock is halted (their stop was restored)"
         );
         let sent = lock(state).sent.clone();
         let stops = sent[1..].iter().filter(|it| it.kind != OrderType::Market);
@@ -364,7 +364,7 @@ async fn day_loss_ignores_deposits_and_fails_closed() {
     for (day_change, net_deposits, expected_error) in [
         (Some(4000), 5000, Some("1000 were lost")),
         (Some(-5000), -5000, None),
-        (None, 0, Some("does not say what was lost")),
+        (None, 0, Some("did not report today's loss")),
     ] {
         let mut state = FakeAccount {
             net_deposits: net_deposits.into(),

@@ -174,7 +174,7 @@ impl Scenario {
 
     fn deliver_to_broker(&mut self, name: &str) {
         if self.broker_orders.iter().any(|it| it.name == name) {
-            assert_ne!(self.broker, BrokerModel::Schwab, "{name} is there twice");
+            assert_ne!(self.broker, BrokerModel::Schwab, "{name} was placed twice");
             return;
         }
         let order = self.book.order("x").unwrap();
@@ -396,7 +396,7 @@ impl Scenario {
             self.position -= quantity;
             assert!(
                 self.position >= 0,
-                "more is sold than held: {:?}",
+                "sold more than was held: {:?}",
                 self.broker_orders
             );
             for other in self.exits().into_iter().filter(|other| *other != at) {
@@ -514,7 +514,7 @@ impl Scenario {
             None => self.unprotected_since = Some(self.now),
             Some(since) => assert!(
                 self.now < since + MAX_WARNING_DELAY_MS,
-                "nobody says that the stop is gone: {:?} {:?}",
+                "no warning about the lost stop: {:?} {:?}",
                 self.broker_orders,
                 self.book
             ),
@@ -528,7 +528,7 @@ impl Scenario {
         for notification in &self.notified {
             assert!(
                 known.insert(&notification.id),
-                "{notification:?} is told twice"
+                "{notification:?} was notified twice"
             );
             if let NotificationKind::Filled(traded) = notification.kind {
                 let sum = sums.entry(&notification.order).or_default();

@@ -119,7 +119,7 @@ fn bracket_stop_is_modified_in_place() {
     assert_eq!(
         next_non_poll_action(&mut fixture),
         OrderAction::Modify,
-        "it is asked again"
+        "the modification is retried"
     );
     // Once the deadline passes, the stop keeps its old price.
     fixture.now += 5_000;
@@ -139,7 +139,10 @@ fn fill_after_cancel_is_notified_without_overbuying() {
     assert_eq!(fixture.state("1"), OrderState::Canceled);
     let ended = fixture.now;
     assert_eq!(next_action(&mut fixture), ("1".into(), OrderAction::Poll));
-    assert!(fixture.now < ended + 2_000, "it is looked at again soon");
+    assert!(
+        fixture.now < ended + 2_000,
+        "the order is polled again soon"
+    );
     fixture.poll("1", report("a", 5, 10, BrokerStatus::Filled));
     assert_eq!(
         (fixture.state("1"), fixture.notified.len()),
@@ -164,7 +167,7 @@ fn fill_after_cancel_is_notified_without_overbuying() {
     assert_eq!(
         next_non_poll_action(&mut fixture),
         OrderAction::Cancel,
-        "six is enough"
+        "the requested quantity is filled"
     );
     fixture.poll("1", report("b", 1, 10, BrokerStatus::Canceled));
     assert_eq!(fixture.state("1"), OrderState::Filled);

@@ -146,9 +146,17 @@ fn orphaned_exit_is_canceled() {
     let mut fixture = oco_fixture();
     fixture.poll("p", oco_report(OPEN, OPEN));
     fixture.poll("p", oco_report((5, BrokerStatus::Filled), OPEN));
-    assert_eq!(orphan_id(&fixture), None, "the broker does that by itself");
+    assert_eq!(
+        orphan_id(&fixture),
+        None,
+        "the broker should cancel it itself"
+    );
     fixture.now += 10_000;
-    assert_eq!(orphan_id(&fixture), None, "it may have done it since");
+    assert_eq!(
+        orphan_id(&fixture),
+        None,
+        "the broker may have canceled it since the last poll"
+    );
     fixture.poll("p.loss", report("l", 0, 0, BrokerStatus::Open));
     assert_eq!(orphan_id(&fixture), Some("p.loss".into()));
     assert_eq!(
@@ -206,7 +214,7 @@ fn rejected_oco_replacement_reports_unprotected_position() {
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Send);
     let order = fixture.book.order("p").unwrap();
     let stop = order.request.oco_stop.and_then(OrderType::stop);
-    assert_eq!(stop, Some(dec(9)), "as it was moved");
+    assert_eq!(stop, Some(dec(9)), "the stop keeps its modified price");
     assert_eq!(order.original_request().oco_stop, Some(EXITS.stop_loss));
     fixture.apply("p", OrderEvent::Sending);
     fixture.apply("p", OrderEvent::Rejected("not today".into()));

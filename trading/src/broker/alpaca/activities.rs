@@ -41,7 +41,7 @@ impl Alpaca {
         let path = format!("/v2/account/activities?{query}");
         let Value::Array(rows) = self.request(Method::GET, &path, None).await? else {
             return Err(BrokerError::Indeterminate(
-                "the response is no list of activities".into(),
+                "invalid broker response: expected a list of activities".into(),
             ));
         };
         let last = rows.last().and_then(|row| row["id"].as_str());

@@ -62,7 +62,7 @@ mod tests {
     fn read(row: Value) -> (String, String, String) {
         let charge = parse_charge(&row).unwrap();
         let ChargeKind::Account { kind, .. } = charge.reason else {
-            panic!("it is for no trade");
+            panic!("expected an account-level charge");
         };
         let day = crate::ledger::trading_day(charge.at).to_string();
         (day, kind, charge.fee.unwrap().to_string())

@@ -73,7 +73,9 @@ pub(crate) async fn account_number(
     let headers = [("Authorization", &*bearer)];
     let account = parse_response(&client.send(Method::GET, &url, &headers, None).await?)?;
     let number = account["account_number"].as_str().map(str::to_owned);
-    number.ok_or_else(|| BrokerError::Indeterminate("the response is no account".into()))
+    number.ok_or_else(|| {
+        BrokerError::Indeterminate("invalid broker response: expected an account".into())
+    })
 }
 
 #[cfg(test)]

@@ -20,8 +20,11 @@ impl Alpaca {
     pub(super) async fn net_deposits(&self, now_ms: u64) -> Result<Decimal, BrokerError> {
         self.rate_limiter.ready().await;
         let activities = self.request(Method::GET, TRANSFERS_PATH, None).await?;
-        let unreadable =
-            || BrokerError::Indeterminate("the response is no list of transfers".into());
+        let unreadable = || {
+            BrokerError::Indeterminate(
+                "invalid broker response: expected a list of transfers".into(),
+            )
+        };
         net_amount(&activities, to_new_york(timestamp::from_ms(now_ms)).date())
             .ok_or_else(unreadable)
     }

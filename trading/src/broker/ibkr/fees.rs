@@ -19,7 +19,7 @@ pub(super) fn parse_charges(
     now: u64,
 ) -> Result<Vec<Charge>, BrokerError> {
     let rows = trades.as_array().ok_or_else(|| {
-        let reason = "the broker's list of trades is none";
+        let reason = "invalid broker response: expected a list of trades";
         BrokerError::Indeterminate(reason.into())
     })?;
     // A login may have several accounts.

@@ -21,7 +21,7 @@ impl Ibkr {
         let account = &self.account().await?.0;
         let Value::Array(rows) = self.trades().await? else {
             return Err(BrokerError::Indeterminate(
-                "the response is no list of trades".into(),
+                "invalid broker response: expected a list of trades".into(),
             ));
         };
         // A login may have several accounts.

@@ -39,7 +39,7 @@ pub(super) struct OrderList {
 impl OrderList {
     pub(super) fn parse(response: &Value, account: &str) -> Result<Self, BrokerError> {
         let Some(rows) = response["orders"].as_array() else {
-            let reason = "the broker's list of orders is none";
+            let reason = "invalid broker response: expected a list of orders";
             return Err(BrokerError::Indeterminate(reason.into()));
         };
         // A login may have several accounts.
@@ -124,7 +124,7 @@ pub(super) fn known_broker_id(order: &Order) -> Option<&String> {
 
 /// Error for an order list that is not available yet.
 pub(super) fn list_not_ready() -> BrokerError {
-    BrokerError::Indeterminate("the broker does not say yet which orders it has".into())
+    BrokerError::Indeterminate("the broker's order list is not available yet".into())
 }
 
 /// Builds a report without fills.

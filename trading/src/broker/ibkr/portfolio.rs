@@ -24,7 +24,7 @@ pub(super) fn parse_daily_pnl(number: &str, profits: &Value) -> Option<Decimal> 
 /// Parses the account's balances. A missing balance is an error rather than 0.
 pub(super) fn parse_ledger(ledger: &Value) -> Result<AccountSnapshot, BrokerError> {
     let sum = |name: &str| {
-        let reason = format!("the broker does not say its {name}");
+        let reason = format!("the broker did not report {name}");
         parse_decimal(&ledger["BASE"][name]).ok_or(BrokerError::Indeterminate(reason))
     };
     Ok(AccountSnapshot {
@@ -56,7 +56,7 @@ pub(super) fn parse_position(row: &Value) -> Result<Position, BrokerError> {
     let symbol = ["description", "contractDesc"].map(|name| row[name].as_str());
     let symbol = symbol.into_iter().flatten().next();
     let (Some(symbol), Some(quantity)) = (symbol, parse_decimal(&row["position"])) else {
-        let reason = "the broker does not say what is held";
+        let reason = "the broker reported a position without a symbol or quantity";
         return Err(BrokerError::Indeterminate(reason.into()));
     };
     let worth = (

@@ -21,7 +21,7 @@ pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<
     };
     if order.id.len() > max_length {
         return Err(format!(
-            "ids have at most {max_length} characters for such an order at this broker"
+            "the id of such an order may have at most {max_length} characters at this broker"
         ));
     }
     let ticket = |side, kind| ticket(order, side, kind, account, contract);
@@ -77,7 +77,7 @@ fn ticket(
         TimeInForce::Day => "DAY",
         TimeInForce::GoodTillCanceled => "GTC",
         TimeInForce::ImmediateOrCancel => "IOC",
-        TimeInForce::FillOrKill => return Err("this broker has no fok".into()),
+        TimeInForce::FillOrKill => return Err("this broker does not support fok".into()),
     };
     let mut ticket = json!({
         "acctId": account,
@@ -135,12 +135,12 @@ pub(super) fn find_us_contract(symbol: &str, companies: &Value) -> Result<u64, S
         }
     }
     match &found[..] {
-        [] => Err(format!("there is no share {symbol} in the United States")),
+        [] => Err(format!("no US stock has the symbol {symbol}")),
         [(number, _)] => Ok(*number),
         several => {
             let names: Vec<&str> = several.iter().map(|(_, name)| *name).collect();
             let names = names.join(", ");
-            Err(format!("{symbol} stands for several shares there: {names}"))
+            Err(format!("{symbol} matches several US stocks: {names}"))
         }
     }
 }

@@ -42,7 +42,7 @@ impl Schwab {
                 Ok(Value::Array(rows)) => rows,
                 Ok(_) => {
                     return Err(BrokerError::Indeterminate(
-                        "the response is no list of trades".into(),
+                        "invalid broker response: expected a list of trades".into(),
                     ));
                 }
                 Err(BrokerError::Rejected(_)) if from_ms + HISTORY_MS < end_ms - 3_600_000 => {

@@ -88,16 +88,16 @@ pub(super) fn replaceable_group<'a>(order: &'a Value, number: &str) -> Option<&'
 /// anything twice.
 pub(super) fn replacement_body(group: &Value, change: &GroupChange<'_>) -> Result<Value, String> {
     if change.quantity <= Decimal::ZERO {
-        return Err("as much is filled already".into());
+        return Err("the requested quantity is already filled".into());
     }
     for order in flatten_orders(group) {
         let order = parse_report(order).map_err(|reason| reason.to_string())?;
         if !order.filled.is_zero() {
-            return Err("a part of it is filled".into());
+            return Err("the order is partly filled".into());
         }
         if !order.is_open() {
             let (id, status) = (order.id, order.raw_status);
-            return Err(format!("order {id}, which belongs to it, is {status}"));
+            return Err(format!("linked order {id} is {status}"));
         }
     }
     Ok(copy_with_change(group, change))

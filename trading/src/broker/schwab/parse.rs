@@ -211,7 +211,7 @@ pub(super) fn parse_account(response: &ClientResponse) -> Result<AccountSnapshot
     let account = &found["securitiesAccount"];
     let Some(number) = account["accountNumber"].as_str() else {
         return Err(BrokerError::Indeterminate(
-            "the broker's answer is no account".into(),
+            "invalid broker response: expected an account".into(),
         ));
     };
     let balances = &account["currentBalances"];
@@ -247,7 +247,7 @@ pub(super) fn parse_account(response: &ClientResponse) -> Result<AccountSnapshot
 /// Returns the account's trading restriction, if any.
 pub(super) fn parse_restriction(found: &Value) -> Option<String> {
     let is_closing = found["securitiesAccount"]["isClosingOnlyRestricted"] == true;
-    is_closing.then(|| "only orders that close a position are taken".into())
+    is_closing.then(|| "only orders that close a position are accepted".into())
 }
 
 fn parse_position(position: &Value) -> Position {

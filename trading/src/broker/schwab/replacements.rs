@@ -106,7 +106,7 @@ impl Schwab {
                 true => Ok(report),
                 // The order list may lag behind.
                 false => Err(BrokerError::Indeterminate(format!(
-                    "the broker has replaced {}, and does not show by what",
+                    "the broker has replaced order {}, but does not list its replacement yet",
                     report.id
                 ))),
             };
@@ -128,7 +128,7 @@ impl Schwab {
         order: &Order,
         kind: OrderType,
     ) -> Result<(), BrokerError> {
-        let missing = || BrokerError::Indeterminate("the broker does not show the order".into());
+        let missing = || BrokerError::Indeterminate("the broker does not list the order".into());
         let report = order.last_report.as_ref().ok_or_else(missing)?;
         let found = self.recent_orders(MAX_ORDER_LIFETIME).await?;
         let group = found

@@ -32,7 +32,9 @@ impl Schwab {
             valid.map(|row| parse_decimal(&row["netAmount"])).sum()
         });
         net_amount.ok_or_else(|| {
-            BrokerError::Indeterminate("the response is no list of transfers".into())
+            BrokerError::Indeterminate(
+                "invalid broker response: expected a list of transfers".into(),
+            )
         })
     }
 }

@@ -31,7 +31,9 @@ impl StopSignal {
                 if flag.0.swap(true, Relaxed) {
                     std::process::exit(EXIT_INTERRUPTED);
                 }
-                outln!("stopping: what was begun is taken back; once more leaves it as it is");
+                outln!(
+                    "stopping: cleaning up trial orders; interrupt again to exit without cleanup"
+                );
             }
         });
         Ok(stop)

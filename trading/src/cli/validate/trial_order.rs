@@ -65,7 +65,7 @@ impl<'a> TrialOrder<'a> {
             let sold = self.fill_market_order(Side::Sell).await?;
             return Ok(format!("bought at {bought}, sold at {sold}"));
         }
-        let price = price.ok_or("there is no price: nothing was bought")?;
+        let price = price.ok_or("no reference price, because the market order failed")?;
         if order_type == "pair" {
             return self.run_oco(price).await;
         }
@@ -92,7 +92,7 @@ impl<'a> TrialOrder<'a> {
             .poll_until(&order, |report| report.status == BrokerStatus::Open)
             .await?;
         if exits.is_some() && report.legs.len() != 2 {
-            return Err(format!("it has {} exits", report.legs.len()));
+            return Err(format!("expected 2 exits, found {}", report.legs.len()));
         }
         self.broker.ready().await;
         let canceled = self.broker.cancel_order(&report.id).await;
@@ -100,7 +100,10 @@ impl<'a> TrialOrder<'a> {
         let report = self
             .poll_until(&order, |report| report.status == BrokerStatus::Canceled)
             .await?;
-        Ok(format!("waited, and was canceled ({})", report.raw_status))
+        Ok(format!(
+            "rested at the broker, and was canceled ({})",
+            report.raw_status
+        ))
     }
 
     /// Buys a share, places a distant OCO order for it, moves the stop, then cancels and sells.
@@ -126,7 +129,7 @@ impl<'a> TrialOrder<'a> {
         order.last_report = Some(report);
         self.broker.ready().await;
         let changed = self.broker.modify_order(&stop, kind).await;
-        changed.map_err(|error| format!("the stop cannot be moved: {error}"))?;
+        changed.map_err(|error| format!("failed to move the stop: {error}"))?;
         let is_moved = |report: &OrderReport| {
             let now = report.current_terms.as_ref();
             report.is_open() && now.and_then(|now| now.stop) == Some(high)
@@ -228,7 +231,7 @@ impl<'a> TrialOrder<'a> {
             leftovers.push(format!("{held} {} are held: {reason}", self.symbol));
         }
         match (&leftovers[..], held > Decimal::ZERO) {
-            ([], true) => "what was bought is sold".into(),
+            ([], true) => "the bought shares were sold again".into(),
             ([], false) => "nothing is left".into(),
             (leftovers, _) => format!("LEFT: {}", leftovers.join("; ")),
         }
@@ -247,7 +250,7 @@ impl<'a> TrialOrder<'a> {
             let last = match report {
                 Ok(Some(report)) if condition(&report) => return Ok(report),
                 Ok(Some(report)) => report.raw_status,
-                Ok(None) => "the broker does not have it".into(),
+                Ok(None) => "the broker does not have the order".into(),
                 Err(error) => error.to_string(),
             };
             if started_at.elapsed() > STEP_TIMEOUT {

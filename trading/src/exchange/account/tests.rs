@@ -139,7 +139,7 @@ fn rejects_duplicate_unaffordable_and_final_orders() {
     );
     assert!(
         matches!(more, Err(OrderError::InsufficientShares { .. })),
-        "8 of 10 are promised"
+        "8 of 10 shares are reserved"
     );
     let oversized = order_request(Side::Buy, limit_at(90), 1_000);
     let rest = account
@@ -154,7 +154,7 @@ fn rejects_duplicate_unaffordable_and_final_orders() {
     let again = account.place(oversized, quote_at(100), NOW);
     assert!(
         matches!(again, Err(OrderError::InsufficientFunds { .. })),
-        "the money is promised"
+        "the cash is reserved"
     );
 }
 

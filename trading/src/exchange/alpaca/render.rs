@@ -211,7 +211,7 @@ pub(super) fn api_error(api_error: &ApiError) -> (StatusCode, Value) {
         ApiError::NoRoute => plain(404, "endpoint not found"),
         ApiError::NoPosition => plain(404, "position does not exist"),
         ApiError::RateLimited => plain(429, "rate limit exceeded"),
-        ApiError::Injected(status) => plain(status.as_u16(), "this failure was asked for"),
+        ApiError::Injected(status) => plain(status.as_u16(), "injected failure"),
         ApiError::InvalidRequest(message) => plain(422, message),
         ApiError::UnknownActivityType(kind) => {
             unprocessable(&format!("invalid activity type: {kind}"))

@@ -269,7 +269,7 @@ mod tests {
                 .into_submission("7")
         };
         let Ok(Submission::Modify(id, request)) = stop(&json!({"price": 9})) else {
-            panic!("it is refused");
+            panic!("expected a modification");
         };
         assert_eq!((&*id, request.kind.stop()), ("7", Some(9.into())));
         assert!(stop(&json!({"price": 9, "isSingleGroup": true})).is_err());

@@ -21,24 +21,26 @@ impl World {
         let max_bytes = self.settings(host).max_chunk_bytes + MESSAGE_OVERHEAD_BYTES;
         if bytes.len() > max_bytes {
             return Err(format!(
-                "{} bytes are too many for {message:?}",
+                "message of {} bytes is too large: {message:?}",
                 bytes.len()
             ));
         }
         if SlotMessage::decode(bytes).as_ref() != Ok(&Some((slot, message.clone()))) {
-            return Err(format!("{message:?} cannot be read"));
+            return Err(format!("{message:?} does not round-trip through the codec"));
         }
         if let SlotMessage::Sealed { epoch, .. } = message {
             let stored = self.hosts[host].disk.promises[usize::from(slot)].0;
             if stored < *epoch {
-                return Err(format!("1: {epoch:?} is promised, {stored:?} is stored"));
+                return Err(format!(
+                    "1: {epoch:?} is promised, but only {stored:?} is stored"
+                ));
             }
         }
         let process = self.hosts[host].process.as_ref();
         let suspect = process.is_some_and(|process| process.core.snapshot(slot).suspect);
         if matches!(message, SlotMessage::ReplicateAck { .. }) && suspect {
             return Err(format!(
-                "7: host{host} copies for slot {slot}, and is suspect"
+                "7: host{host} acknowledges entries of slot {slot} while its log is suspect"
             ));
         }
         Ok(())
@@ -54,7 +56,7 @@ impl World {
             let before = &mut process.promised[usize::from(slot)];
             if promise < *before {
                 return Err(format!(
-                    "1: the promise falls from {before:?} to {promise:?}"
+                    "1: the promise decreased from {before:?} to {promise:?}"
                 ));
             }
             let promised = std::mem::replace(before, promise);
@@ -62,7 +64,7 @@ impl World {
             let before = &mut process.latest_epochs[usize::from(slot)];
             if *before != latest && latest.is_some_and(|latest| latest < promised) {
                 return Err(format!(
-                    "1: {latest:?} is followed, {promised:?} was promised"
+                    "1: {latest:?} was adopted after {promised:?} was promised"
                 ));
             }
             *before = latest;
@@ -83,7 +85,10 @@ impl World {
         };
         let (peek, membership) = (core.snapshot(slot), core.membership().clone());
         if peek.chain.last_epoch() != Some(epoch) {
-            return Err(format!("{epoch:?} is opened on {:?}", peek.chain));
+            return Err(format!(
+                "{epoch:?} was opened, but is not the last epoch of {:?}",
+                peek.chain
+            ));
         }
         let oracle = &mut self.oracles[usize::from(slot)];
         let (resets, last) = (oracle.history_resets, oracle.latest_assignment());
@@ -106,7 +111,9 @@ impl World {
         let is_counted = |node: &NodeId| !self.rates.is_elastic || membership.voters.contains(node);
         let mut replica_set = replica_set.into_iter().filter(is_counted);
         match replica_set.find(|node| self.has_intact_epoch(*node, slot, last)) {
-            Some(node) => Err(format!("3: {epoch:?} is a cut, and {node:?} has {last:?}")),
+            Some(node) => Err(format!(
+                "3: {epoch:?} reset the history although {node:?} has {last:?}"
+            )),
             None => Ok(()),
         }
     }
@@ -161,7 +168,7 @@ impl World {
             };
             if chains.into_iter().any(lacks) {
                 return Err(format!(
-                    "2: {position:?} is kept, a quorum has {by_epoch:?}"
+                    "2: {position:?} is quorum-committed after a quorum stored {by_epoch:?}"
                 ));
             }
         }

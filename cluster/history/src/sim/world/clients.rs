@@ -75,7 +75,7 @@ impl World {
                 return Err(format!("client {index} is not connected"));
             };
             if !client.is_connected || client.pending_requests > 0 || !client.inbox.is_empty() {
-                return Err(format!("client {index} waits for answers"));
+                return Err(format!("client {index} has pending requests or frames"));
             }
             let mut record_owners = Vec::new();
             for (other, it) in self.hosts.iter().enumerate() {
@@ -87,7 +87,7 @@ impl World {
             }
             if record_owners != [(host, conn)] {
                 return Err(format!(
-                    "9: {pid:?} lives at {record_owners:?}, not {host} {conn}"
+                    "9: {pid:?} has live sockets at {record_owners:?}, expected only {host} {conn}"
                 ));
             }
             self.check_record(index, pid, &client.rooms)?;
@@ -102,7 +102,8 @@ impl World {
                 let missing = self.oracles[usize::from(slot)].events_between(room, after, head);
                 if missing.as_ref().is_none_or(|missing| !missing.is_empty()) {
                     return Err(format!(
-                        "6: client {index} in {room:?} has up to {after:?}, of {head:?} lacks {missing:?}"
+                        "6: client {index} in {room:?} has events up to {after:?}, and lacks \
+                         {missing:?} up to {head:?}"
                     ));
                 }
             }
@@ -129,11 +130,14 @@ impl World {
             .ok_or("10: a record is lost")?;
         let written = decode_join_positions(&record);
         if !written.keys().eq(record.rooms.keys()) {
-            return Err(format!("10: {written:?} is not {:?}", record.rooms));
+            return Err(format!(
+                "10: join positions {written:?} do not match the record's rooms {:?}",
+                record.rooms
+            ));
         }
         if written != *rooms {
             return Err(format!(
-                "10: {pid:?} is in {rooms:?}, {written:?} is written"
+                "10: {pid:?} is in {rooms:?}, but its record has {written:?}"
             ));
         }
         Ok(())

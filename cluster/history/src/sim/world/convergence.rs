@@ -28,7 +28,7 @@ impl World {
         let hosts = self.hosts.iter().filter(|host| !host.is_gone);
         let count = hosts.clone().count();
         if !self.blocked_links.is_empty() {
-            return Err("ways are cut".into());
+            return Err("links are blocked".into());
         }
         if self.rates.is_elastic {
             self.check_roster_settled()?;
@@ -44,13 +44,13 @@ impl World {
                     followed = peek.replica_set.get(1).map(|follower| (*follower, epoch));
                     replica_count = peek.replica_set.len();
                     if !quorum_committed {
-                        return Err(format!("slot {slot}: {epoch:?} is not kept"));
+                        return Err(format!("slot {slot}: {epoch:?} is not quorum-committed"));
                     }
                     let must_reopen =
                         !self.rates.is_elastic && self.rules.is_enabled(Rule::ReopenOnGrowth);
                     if peek.cluster_size < count as u64 && must_reopen {
                         return Err(format!(
-                            "slot {slot}: {epoch:?} is of {}",
+                            "slot {slot}: {epoch:?} was opened for only {} nodes",
                             peek.cluster_size
                         ));
                     }
@@ -63,7 +63,7 @@ impl World {
                 let lacks = self.profile == FaultProfile::SingleFault
                     && peek.complete_above > self.lowest_available_seq(slot, &peek.chain);
                 if holds && (peek.is_backfilling || lacks) {
-                    return Err(format!("slot {slot}: {:?} fills up", host.id));
+                    return Err(format!("slot {slot}: {:?} is still backfilling", host.id));
                 }
             }
             if followed.is_some_and(|it| !following.contains(&it)) {
@@ -111,7 +111,7 @@ impl World {
         for slot in 0..SLOT_COUNT as u8 {
             let oracle = &self.oracles[usize::from(slot)];
             if self.profile == FaultProfile::SingleFault && oracle.history_resets > 0 {
-                return Err(format!("7: slot {slot} was cut"));
+                return Err(format!("7: the history of slot {slot} was reset"));
             }
             for host in &self.hosts {
                 let Some(process) = &host.process else {
@@ -138,7 +138,8 @@ impl World {
                     let trimmed = if single_fault { 0 } else { trimmed };
                     if position.seq > trimmed && !readable.contains(&position.seq) {
                         return Err(format!(
-                            "7: {position:?} cannot be read on {chain:?}, from {}",
+                            "7: {position:?} is unreadable on {chain:?}, which is complete above \
+                             {}",
                             peek.complete_above
                         ));
                     }

@@ -263,12 +263,14 @@ impl World {
                 let written = oracle.entry_at(position);
                 if written.is_none_or(|it| (&it.room, &it.id) != (&Some(emit.room), &emit.id)) {
                     return Err(format!(
-                        "{position:?} is {written:?}, not {:?}",
+                        "{position:?} holds {written:?}; the emit's id is at {:?}",
                         oracle.locate_id(&emit.id)
                     ));
                 }
                 if !oracle.is_committed(position) {
-                    return Err(format!("4: {position:?} is answered and not committed"));
+                    return Err(format!(
+                        "4: {position:?} was acknowledged before its commit"
+                    ));
                 }
                 Ok(())
             }
@@ -277,7 +279,7 @@ impl World {
                 self.unresolved_emits.push(emit);
                 Ok(())
             }
-            other => Err(format!("an emit is answered {other:?}")),
+            other => Err(format!("unexpected response to an emit: {other:?}")),
         }
     }
 

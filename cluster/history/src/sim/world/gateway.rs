@@ -104,7 +104,7 @@ impl World {
     /// Connects a client to a host, and takes over its record if it has a pid.
     pub(super) fn connect(&mut self, client: usize, host: usize) -> CheckResult {
         let offset = self.clients[client].reconnect_offset(&mut self.rng);
-        self.trace(|| format!("client{client} comes to host{host} with {offset:?}"));
+        self.trace(|| format!("client{client} connects to host{host} with {offset:?}"));
         let Some(process) = &mut self.hosts[host].process else {
             return Ok(());
         };

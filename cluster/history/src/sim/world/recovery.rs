@@ -65,7 +65,9 @@ impl World {
         };
         let Some(mut recovery) = Recovery::with_rules(&record, presented, rules) else {
             if record.stale_offset.as_ref() == offset.as_ref().map(|offset| &offset.text) {
-                return Err(format!("told false for {offset:?}, which says nothing"));
+                return Err(format!(
+                    "recovery was rejected for stale offset {offset:?}, which must be ignored"
+                ));
             }
             return self.step(host, conn, RecoveryStep::Unrecoverable);
         };
@@ -193,7 +195,7 @@ impl World {
             if of_room.any(|(_, member)| member.delivered_up_to >= entry.position) {
                 // Recovery itself must filter out events that the client already has.
                 return Err(format!(
-                    "5: {entry:?} is replayed, and is not after its place"
+                    "5: {entry:?} is replayed although it is not after the room's position"
                 ));
             }
             self.send_event(host, conn, slot, entry);

@@ -22,7 +22,9 @@ impl World {
             let has_shrunk = changed.iter().any(|node| before.voters.contains(node));
             if changed.len() > 1 || (has_shrunk && roster.voters.len() < self.hosts[0].cluster_size)
             {
-                return Err(format!("12: {roster:?} follows {before:?}"));
+                return Err(format!(
+                    "12: {roster:?} is not a valid successor of {before:?}"
+                ));
             }
             let is_absent = |node: &NodeId| {
                 let host = self.present_hosts().find(|host| host.id == *node);
@@ -71,7 +73,10 @@ impl World {
             let is_latest = membership.agreed.as_ref() == latest;
             let is_agreed = latest.is_some_and(|it| it.voters == ids) || ids.len() == 1;
             if membership.voters != ids || !is_latest || !is_agreed || host.is_draining {
-                return Err(format!("14: {:?} has {membership:?}, of {ids:?}", host.id));
+                return Err(format!(
+                    "14: {:?} has {membership:?}, but the running nodes are {ids:?}",
+                    host.id
+                ));
             }
             if process.core.unconfirmed_rooms() > 0 {
                 return Err(format!("11: {:?} has unconfirmed events", host.id));
@@ -108,7 +113,7 @@ impl World {
                 };
                 if client.rooms.get(room).is_some_and(is_affected) {
                     return Err(format!(
-                        "11: {id:?} at {position:?} is lost, and client {index} was not told"
+                        "11: {id:?} at {position:?} is lost, and client {index} was not notified"
                     ));
                 }
             }

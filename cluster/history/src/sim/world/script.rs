@@ -124,7 +124,10 @@ impl World {
                 return Ok(());
             }
         }
-        Err(format!("a course is not well: {:?}", self.check_healthy()))
+        Err(format!(
+            "the cluster did not become healthy: {:?}",
+            self.check_healthy()
+        ))
     }
 
     /// Runs until host `id` owns the slot with the replica set `by`.
@@ -138,7 +141,9 @@ impl World {
             }
             self.run_for(5)?;
         }
-        Err(format!("host {id} does not own the slot with {by:?}"))
+        Err(format!(
+            "host {id} does not own the slot with replicas {by:?}"
+        ))
     }
 
     /// Emits an event with the id `name` at a host.
@@ -267,7 +272,7 @@ impl World {
         let hosts = self.hosts.len();
         self.grow()?;
         if self.hosts.len() == hosts {
-            return Err("a course is not well before it grows".into());
+            return Err("cannot add a node to an unhealthy cluster".into());
         }
         Ok(())
     }
@@ -310,7 +315,7 @@ impl World {
             self.run_for(5)?;
         }
         Err(format!(
-            "{} messages are held up",
+            "only {} messages are held",
             self.interceptor.held.len()
         ))
     }
@@ -325,7 +330,7 @@ impl World {
             }
             self.run_for(5)?;
         }
-        Err(format!("nothing that host {id} sent is held up"))
+        Err(format!("no message from host {id} is held"))
     }
 
     /// Delivers the held messages of one link, and stops holding new ones.
@@ -441,7 +446,7 @@ impl World {
             let predicate =
                 |position: &_| oracle.entry_at(*position).is_some_and(|it| it.id == *name);
             if !all.iter().any(predicate) {
-                return Err(format!("{name} is not on the branch that goes on"));
+                return Err(format!("{name} is not on the surviving branch"));
             }
         }
         Ok(())

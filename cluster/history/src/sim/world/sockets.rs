@@ -26,7 +26,7 @@ impl World {
         for entry in entries {
             let oracle = &self.oracles[usize::from(slot)];
             if !oracle.is_committed(entry.position) {
-                return Err(format!("4: {entry:?} is fed and not committed"));
+                return Err(format!("4: {entry:?} was delivered before its commit"));
             }
             let process = self.hosts[host].process.as_ref();
             let conns = process.map(|it| it.sockets.keys().copied().collect::<Vec<_>>());

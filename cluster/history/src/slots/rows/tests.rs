@@ -163,7 +163,7 @@ fn version_1_rows_are_reported_as_unknown_version() {
     assert_eq!(found.cause, Corruption::UnknownVersion(1));
     assert_eq!(
         found.to_string(),
-        "entry 9 of slot 3 has format 1, this version knows 2"
+        "entry 9 of slot 3 has format version 1, but this build supports only 2"
     );
     assert_eq!(
         PromiseTable::decode(&[1, 2, 3]).unwrap_err().cause,
@@ -176,7 +176,7 @@ fn seq_above_maximum_is_corruption() {
     let table = PromiseTable::default().encode();
     let from = (vec![KEY_COMPLETE_ABOVE, 2], encode(&(MAX_SEQ + 1)));
     let found = load([], [from], Some(&table)).unwrap_err();
-    assert_eq!(found.to_string(), "state 'f' of slot 2 is damaged");
+    assert_eq!(found.to_string(), "state 'f' of slot 2 is corrupt");
 }
 
 #[test]
@@ -186,6 +186,6 @@ fn rows_without_promise_table_are_rejected() {
     let mut rows = MemoryRows::default();
     rows.store(&changes);
     let found = rows.load(None).unwrap_err();
-    assert_eq!(found.to_string(), "the table of promises is missing");
+    assert_eq!(found.to_string(), "the promise table is missing");
     assert!(MemoryRows::default().load(None).is_ok());
 }

@@ -19,7 +19,7 @@ fn cluster_of(count: u64) -> TestCluster {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn bench_idle_tick() {
     let mut cluster = cluster_of(3);
     for number in 0..1000_u64 {
@@ -52,7 +52,9 @@ fn bench_idle_tick() {
     let mean = (thread_cpu_time() - start) / 3000;
     took.sort();
     let (p50, p99) = (took[took.len() / 2], took[took.len() * 99 / 100]);
-    println!("an idle tick and all it brings: mean {mean:?}; itself: p50 {p50:?}, p99 {p99:?}");
+    println!(
+        "idle tick including its actions: mean {mean:?}; tick alone: p50 {p50:?}, p99 {p99:?}"
+    );
 }
 
 /// Returns this thread's CPU time, which other load does not affect. Linux only.
@@ -74,7 +76,7 @@ fn emits() -> Vec<(u64, SlotRequest)> {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn bench_append_single_node() {
     let mut cluster = cluster_of(1);
     let (emits, now) = (emits(), cluster.now());
@@ -90,13 +92,13 @@ fn bench_append_single_node() {
         drop(node.take_actions());
     }
     println!(
-        "an append of one: {:?}",
+        "append on a single node: {:?}",
         (thread_cpu_time() - start) / APPEND_COUNT as u32
     );
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "benchmark"]
 fn bench_append_three_nodes() {
     let mut cluster = cluster_of(3);
     cluster.measure_sizes = false;
@@ -113,5 +115,5 @@ fn bench_append_three_nodes() {
         cluster.other_actions.clear();
     }
     let each = (thread_cpu_time() - start) / APPEND_COUNT as u32;
-    println!("an append of three, on owner and follower together: {each:?}");
+    println!("append on three nodes, owner and follower together: {each:?}");
 }

@@ -241,7 +241,7 @@ impl TestCluster {
             }
             self.run_for(100);
         }
-        panic!("no answer");
+        panic!("the request got no response");
     }
 
     /// Joins a room at a node and returns the feed's start position.
@@ -258,7 +258,7 @@ impl TestCluster {
             } if *request_id == of => Some(*start),
             _ => None,
         });
-        joined.next().expect("a room is fed at once")
+        joined.next().expect("the feed starts immediately")
     }
 
     /// Emits an event at a node, to a room in slot 0.

@@ -12,7 +12,7 @@ fn count_messages(early_notify: bool) -> usize {
     if !early_notify {
         cluster.disable_early_notify();
     }
-    let owner = cluster.owner(0).expect("a slot is owned");
+    let owner = cluster.owner(0).expect("slot 0 has an owner");
     let follower = cluster.nodes[&owner].snapshot(0).replica_set[1];
     cluster.join(follower, 0, "trades:1");
     cluster.other_actions.clear();
@@ -51,7 +51,7 @@ fn early_notify_saves_one_message() {
 #[test]
 fn read_waits_for_position_known_only_to_follower() {
     let mut cluster = TestCluster::new(3, &settings());
-    let owner = cluster.owner(0).expect("a slot is owned");
+    let owner = cluster.owner(0).expect("slot 0 has an owner");
     let follower = cluster.nodes[&owner].snapshot(0).replica_set[1];
     cluster.hold_filter = |message| matches!(message, SlotMessage::ReplicateAck { .. });
     let response = cluster.emit(follower, "trades:1", 1, Bytes::from_static(b"!"));

@@ -121,7 +121,7 @@ fn renewed_record_outlives_epoch_chain_limit() {
                     epochs.insert((slot, epoch));
                 }
                 Action::RenewRecords { .. } => must_rewrite = true,
-                Action::InterruptFeed { .. } => panic!("a room is cut in turn {turn}"),
+                Action::InterruptFeed { .. } => panic!("a feed was interrupted in round {turn}"),
                 _ => {}
             }
         }

@@ -116,7 +116,9 @@ impl Client {
         cluster.other_actions.clear();
         self.offset = cursor_before;
         for entry in &missed {
-            let (room, id) = entry.multi_room_copy().expect("all are copies");
+            let (room, id) = entry
+                .multi_room_copy()
+                .expect("every entry is a multi-room copy");
             let (slot, _) = self.record.rooms[room];
             self.offset.insert(slot, entry.position);
             self.received.push(id.clone());

@@ -23,7 +23,7 @@ fn ids_and_position(response: SlotResponse) -> (Vec<Bytes>, Position) {
     };
     let id = |entry: &std::sync::Arc<Entry>| match &entry.body {
         EntryBody::Event { id, .. } => id.clone(),
-        EntryBody::Record { .. } => panic!("a record is no event"),
+        EntryBody::Record { .. } => panic!("expected an event, found a record"),
     };
     (entries.iter().map(id).collect(), up_to)
 }
@@ -133,7 +133,7 @@ fn reported_memory_nears_limit_before_eviction() {
         cluster.emit(NodeId(1), "a:0", id, Bytes::from_static(b"!"));
         cluster.run_for(100);
         if ids_and_position(read_room(&mut cluster, None, 999)).0[0] != "0" {
-            assert!(id > 50, "{id} are not much");
+            assert!(id > 50, "eviction started after only {id} events");
             let is_near = |bytes: &u64| (MEMORY * 9 / 10..=MEMORY).contains(bytes);
             assert!(before.iter().all(is_near), "{before:?}");
             assert!(
@@ -145,5 +145,5 @@ fn reported_memory_nears_limit_before_eviction() {
         }
         before = memory(&cluster);
     }
-    panic!("nothing went: {before:?}");
+    panic!("nothing was evicted: {before:?}");
 }

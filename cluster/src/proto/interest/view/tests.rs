@@ -82,7 +82,7 @@ fn inconsistent_snapshot_parts_are_rejected() {
         last_part(&mut view, seq, total, rooms);
         assert!(!view.is_synced() && view.is_resync_due(0), "{rooms:?}");
         last_part(&mut view, 7, 0, &[]);
-        assert!(!view.is_synced(), "the rest of a snapshot is none");
+        assert!(!view.is_synced(), "a last part alone is not a snapshot");
     }
 }
 
@@ -102,7 +102,10 @@ fn inconsistent_delta_invalidates_view() {
     let mut view = view();
     full_snapshot(&mut view, 1, &[1]);
     view.on_delta(1, &[InterestChange::Leave(RoomKey(2))], 0);
-    assert!(!view.is_synced(), "leaves what is not joined");
+    assert!(
+        !view.is_synced(),
+        "a leave of an unknown room invalidates the view"
+    );
 }
 
 #[test]
@@ -128,7 +131,7 @@ fn missing_first_snapshot_triggers_resync() {
     assert!(!view.is_resync_due(2999));
     view.on_snapshot(1, 2, true, false, &keys(&[1]), 2999);
     view.tick(5000);
-    assert!(!view.is_resync_due(5000), "it makes progress");
+    assert!(!view.is_resync_due(5000), "the snapshot is making progress");
     view.tick(5999);
     assert!(view.is_resync_due(5999));
 }
@@ -139,9 +142,12 @@ fn digest_mismatch_invalidates_view() {
     let mut view = view();
     full_snapshot(&mut view, 1, &[1]);
     view.gossiped(wrong, 0);
-    assert!(view.is_synced(), "it is ahead of the stream");
+    assert!(view.is_synced(), "gossip is ahead of the stream");
     view.on_delta(1, &[InterestChange::Join(RoomKey(2))], 0);
-    assert!(!view.is_synced(), "now it is not");
+    assert!(
+        !view.is_synced(),
+        "the stream caught up and the digest differs"
+    );
     full_snapshot(&mut view, 2, &[1, 2]);
     assert!(!view.is_synced(), "a snapshot is compared as well");
 }
@@ -161,7 +167,7 @@ fn late_gossip_is_checked_against_digest_history() {
         assert!(view.is_synced());
     }
     view.gossiped(InterestSummary { seq: 0, digest: 9 }, 0);
-    assert!(view.is_synced(), "before the snapshot nothing is known");
+    assert!(view.is_synced(), "digests before the snapshot are unknown");
     view.gossiped(summary_after_joins(&[1, 5]), 0);
     assert!(!view.is_synced());
 }
@@ -175,7 +181,7 @@ fn stalled_stream_invalidates_view() {
     assert!(view.is_synced());
     view.on_delta(1, &[InterestChange::Join(RoomKey(2))], 3999);
     view.tick(6998);
-    assert!(view.is_synced(), "it has moved");
+    assert!(view.is_synced(), "the stream made progress");
     view.tick(6999);
     assert!(!view.is_synced() && view.is_resync_due(6999));
 }

@@ -150,7 +150,7 @@ impl EventTemplate {
     pub fn event(&self) -> (String, Vec<Box<RawValue>>) {
         let items = format!("{}]", &self.prefix[self.json_offset..]);
         let read = serde_json::from_str::<Vec<Box<RawValue>>>(&items);
-        let mut items = read.expect("it is put together from JSON").into_iter();
+        let mut items = read.expect("the template contains valid JSON").into_iter();
         let name = items
             .next()
             .and_then(|name| json::unquote(name.get()).map(Cow::into_owned));

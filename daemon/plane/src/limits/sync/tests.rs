@@ -159,7 +159,11 @@ fn remote_hits_are_stored_only_for_local_keys_until_expiry() {
     for _ in 0..16 {
         limits.take_changes(T0 + 100_000);
     }
-    assert_eq!(passed(&limits, 1, T0 + 100_000), 0, "it is still there");
+    assert_eq!(
+        passed(&limits, 1, T0 + 100_000),
+        0,
+        "the remote hits still count"
+    );
     for _ in 0..16 {
         limits.take_changes(T0 + 110_000);
     }
@@ -191,7 +195,7 @@ fn subscriptions_are_refreshed_before_expiry_and_withdrawn_at_zero() {
     for turn in 0..4 * SYNCS_PER_REFRESH as u64 {
         times += limits.take_unsynced(T0 + turn * 100).len();
     }
-    assert!((4..=5).contains(&times), "told {times} times");
+    assert!((4..=5).contains(&times), "synced {times} times");
     limits.unsubscribe("ann", "1");
     assert_eq!(limits.take_unsynced(T0), [update(b"sann", &[])]);
     limits.subscribe("ann", "1", T0).unwrap();

@@ -219,7 +219,11 @@ mod tests {
             Ok(PresenceEvent::Joined(ann.clone()))
         );
         view.remove_user(&ann, begin);
-        assert_eq!(view.next_event(begin), Err(None), "another node has her");
+        assert_eq!(
+            view.next_event(begin),
+            Err(None),
+            "the user is still on another node"
+        );
         view.remove_user(&ann, begin);
         assert_eq!(
             view.next_event(begin),
@@ -248,7 +252,7 @@ mod tests {
             assert!(matches!(view.next_event(now), Ok(PresenceEvent::Joined(_))));
         }
         let Ok(PresenceEvent::UserList { count, users, .. }) = view.next_event(now) else {
-            panic!("the newcomer is told");
+            panic!("expected a user list");
         };
         assert_eq!(
             (count, users.len()),

@@ -133,6 +133,6 @@ fn lookup_never_contradicts_actual_state() {
             };
             assert_eq!(status, expected, "seed {seed}: {actual:?}");
         }
-        assert!(is_resolved, "seed {seed}: {actual:?} never gets clear");
+        assert!(is_resolved, "seed {seed}: {actual:?} was never resolved");
     }
 }
