@@ -191,7 +191,7 @@ mod tests {
         collection::vec,
         prelude::{Strategy, prop_assert_eq, proptest},
     };
-    use tidings_bounds::mutated;
+    use tidings_test_support::mutated;
 
     use super::*;
     use crate::proto::fixtures::test_address;

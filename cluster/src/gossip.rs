@@ -156,7 +156,7 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, proptest},
     };
-    use tidings_bounds::{assert_memory_bound_with_base, mutated};
+    use tidings_test_support::{assert_memory_bound_with_base, mutated};
 
     use super::*;
 

@@ -23,7 +23,7 @@ mod benchmarks;
 mod mutants;
 mod world;
 
-use tidings_bounds::sim::{SimRng, run_seeds, seeds};
+use tidings_test_support::sim::{SimRng, run_seeds, seeds};
 
 use crate::proto::Rules;
 use world::{FaultMode, Seen, World};

@@ -5,7 +5,7 @@
 //!
 //! | module | crate | contents |
 //! |---|---|---|
-//! | `protocol` | protocol | PURE: Engine.IO and Socket.IO packets, WebSocket frame headers |
+//! | `utf8`, `log_line` | common | PURE: string truncation; escaping of log lines |
 //! | `clock`, `random` | common | wall clock; cryptographic randomness |
 //! | `dial` | common | outgoing connections (Happy Eyeballs) |
 //! | `histogram`, `prometheus` | common | latency histograms; Prometheus text format |
@@ -16,6 +16,7 @@
 //! | `cookies` | common | PURE: `Cookie` parsing and `Set-Cookie` formatting |
 //! | `passwords` | common | argon2id on a bounded blocking pool |
 //! | `tls` | common | the server certificate |
+//! | `protocol` | protocol | PURE: Engine.IO and Socket.IO packets, WebSocket frame headers |
 //! | `config` | config | TOML and environment → validated `Config` |
 //! | `ids` | dataplane | connection and socket ids, which encode their node and shard |
 //! | `cursor` | dataplane | PURE: positions in the recovery history |
@@ -66,8 +67,9 @@ mod streams;
 #[cfg(test)]
 mod test_table;
 
-use tidings_base::{clock, histogram, json_object, locks, prometheus, rejection_log};
-pub use tidings_base::{cookies, dial, passwords, protocol, random, reloadable, tls};
+use tidings_common::{clock, histogram, json_object, locks, prometheus, rejection_log, utf8};
+pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
-use tidings_plane::{admin_events, ids, link, linked_servers, peers, room_index, transport};
-pub use tidings_plane::{cursor, event, handler, hub, limits, recovery, relay, shard};
+use tidings_dataplane::{admin_events, ids, link, linked_servers, peers, room_index, transport};
+pub use tidings_dataplane::{cursor, event, handler, hub, limits, recovery, relay, shard};
+pub use tidings_protocol as protocol;

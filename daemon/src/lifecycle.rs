@@ -30,7 +30,7 @@ use std::{
     sync::Arc,
 };
 
-use tidings_line::escape;
+use tidings_common::log_line::escape;
 use tokio::{
     net::{TcpListener, UnixListener},
     signal::unix::{Signal, SignalKind, signal},

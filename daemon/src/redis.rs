@@ -33,8 +33,8 @@ use crate::{
     app::keys::ApiKeys,
     hub::LocalNode,
     locks::lock,
-    protocol::frame::truncate_utf8,
     relay::Relay,
+    utf8::truncate_utf8,
 };
 use client::{Client, MAX_CONCURRENT_LARGE_COMMANDS};
 use resp::Reply;

@@ -4,7 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Source directories of the daemon's crates.
-const SOURCE_DIRS: [&str; 4] = ["base/src", "config/src", "plane/src", "src"];
+const SOURCE_DIRS: [&str; 5] = [
+    "common/src",
+    "protocol/src",
+    "config/src",
+    "dataplane/src",
+    "src",
+];
 
 /// Returns the module names from the table in `src/lib.rs`, lowest layer first.
 fn layer_order() -> Vec<String> {
@@ -86,6 +92,7 @@ fn modules_depend_only_on_lower_layers() {
             let module = match first.trim_end_matches(".rs") {
                 // A crate root declares all of its modules.
                 "lib" | "main" => continue,
+                _ if dir.starts_with("protocol") => "protocol",
                 _ if dir.starts_with("config") => "config",
                 module => module,
             };

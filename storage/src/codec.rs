@@ -144,7 +144,7 @@ fn check_length(what: &'static str, len: usize, max: usize) -> Result<(), StoreE
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_bounds::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, mutated};
 
     use super::*;
 

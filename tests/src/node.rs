@@ -633,9 +633,10 @@ fn assert_newer_than_sources(binary: &Path) {
     let built = modified(binary);
     for dir in [
         "daemon/src",
-        "daemon/plane/src",
+        "daemon/dataplane/src",
         "daemon/config/src",
-        "daemon/base/src",
+        "daemon/common/src",
+        "daemon/protocol/src",
         "storage/src",
         "cluster/src",
         "cluster/history/src",

@@ -32,7 +32,9 @@ impl StoredAccount {
     pub(crate) fn resolve(&self, name: &str) -> Result<Account, SettingsError> {
         let request = AccountRequest::deserialize(&self.fields);
         let request = request.map_err(|error| {
-            SettingsError::Request(tidings_base::secret::redact_serde_error(&error.to_string()))
+            SettingsError::Request(tidings_common::secret::redact_serde_error(
+                &error.to_string(),
+            ))
         })?;
         request.resolve(name, self.is_disconnected)
     }
@@ -106,7 +108,7 @@ fn file_error(path: &Path) -> impl Fn(io::Error) -> SettingsError {
 
 #[cfg(test)]
 mod golden {
-    use tidings_bounds::golden::Samples;
+    use tidings_test_support::golden::Samples;
 
     use super::*;
 

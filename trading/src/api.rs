@@ -8,7 +8,7 @@ use std::{
 use hyper::{Request, StatusCode, body::Incoming};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
-use tidings_base::{prometheus, reloadable::Reloadable};
+use tidings_common::{prometheus, reloadable::Reloadable};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 

@@ -19,7 +19,7 @@ macro_rules! outln {
         use std::io::Write as _;
         // Names and reasons are untrusted, so escape control and bidirectional characters.
         for line in format!($($text)*).split('\n') {
-            let _ = writeln!(std::io::stdout(), "{}", tidings_line::escape(line));
+            let _ = writeln!(std::io::stdout(), "{}", tidings_common::log_line::escape(line));
         }
     }};
 }
@@ -277,7 +277,7 @@ async fn run_until_signal(
 #[cfg(test)]
 mod golden {
     use clap::CommandFactory;
-    use tidings_bounds::golden::{assert_snapshot, list_arguments};
+    use tidings_test_support::golden::{assert_snapshot, list_arguments};
 
     #[test]
     fn commands_and_flags_are_unchanged() {

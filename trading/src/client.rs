@@ -13,7 +13,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
 };
 use serde_json::Value;
-use tidings_base::dial::Dialer;
+use tidings_common::dial::Dialer;
 use tokio::time::timeout;
 use tokio_tungstenite::{
     WebSocketStream,

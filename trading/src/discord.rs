@@ -215,7 +215,7 @@ fn url_fingerprint(url: &Secret) -> String {
 /// Escapes untrusted text, such as order ids and broker messages, so that it cannot add formatting,
 /// spoilers or links. Discord treats any punctuation after a backslash literally.
 fn escape_markdown(text: &str) -> String {
-    let line = tidings_line::escape(text).replace("://", ":\u{200b}//");
+    let line = tidings_common::log_line::escape(text).replace("://", ":\u{200b}//");
     let mut escaped = String::with_capacity(line.len());
     for (index, letter) in line.chars().enumerate() {
         if "\\*_~`|[]<>#@".contains(letter) || index == 0 && letter == '-' {

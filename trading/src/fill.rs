@@ -34,7 +34,7 @@ pub(crate) struct FillPage {
 
 #[cfg(test)]
 mod golden {
-    use tidings_bounds::golden::Samples;
+    use tidings_test_support::golden::Samples;
 
     use super::*;
 

@@ -64,4 +64,4 @@ mod serve;
 mod settings;
 mod timestamp;
 
-use tidings_base::locks;
+use tidings_common::locks;

@@ -3,7 +3,7 @@
 
 use std::fmt::Display;
 
-use tidings_line::{MAX_LINE_BYTES, escape, escape_truncated};
+use tidings_common::log_line::{MAX_LINE_BYTES, escape, escape_truncated};
 
 /// Logs a message for the operator.
 pub(crate) fn write(message: impl Display) {

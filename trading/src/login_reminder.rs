@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use tidings_base::reloadable::Reloadable;
+use tidings_common::reloadable::Reloadable;
 
 use crate::{api::Api, log, timestamp::now_ms};
 

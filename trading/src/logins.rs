@@ -259,7 +259,7 @@ mod tests {
 
 #[cfg(test)]
 mod golden {
-    use tidings_bounds::golden::Samples;
+    use tidings_test_support::golden::Samples;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use tidings_base::{
+use tidings_common::{
     histogram::HistogramSnapshot,
     prometheus::{self, MetricsPage},
 };

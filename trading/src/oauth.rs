@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidings_base::random;
+use tidings_common::random;
 use uuid::Uuid;
 
 use crate::{

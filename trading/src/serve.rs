@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tidings_base::reloadable::Reloadable;
+use tidings_common::reloadable::Reloadable;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde::Deserialize;
-use tidings_base::{shell_syntax, text_file};
+use tidings_common::{shell_syntax, text_file};
 
 mod account;
 mod keys;
@@ -255,7 +255,7 @@ impl SettingsFile {
                 .matches('\n')
                 .count(),
             // Use only the message: the full error quotes the line, which may contain a secret.
-            message: tidings_base::secret::redact_serde_error(error.message()),
+            message: tidings_common::secret::redact_serde_error(error.message()),
         })
     }
 }

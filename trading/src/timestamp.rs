@@ -1,6 +1,6 @@
 //! Conversions between Unix milliseconds, `OffsetDateTime` and RFC 3339.
 
-pub(crate) use tidings_base::clock::now_ms;
+pub(crate) use tidings_common::clock::now_ms;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Converts Unix ms to a date and time.

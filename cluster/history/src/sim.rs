@@ -29,7 +29,7 @@ mod scenarios;
 mod world;
 
 use crate::slots::Rules;
-use tidings_bounds::sim::{SimRng, run_seeds, seeds};
+use tidings_test_support::sim::{SimRng, run_seeds, seeds};
 use world::{FaultProfile, FaultRates, Seen, World};
 
 /// Runs one world with the default fault rates.

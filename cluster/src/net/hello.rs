@@ -190,7 +190,7 @@ fn get_string(buf: &mut Bytes) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_bounds::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, mutated};
 
     use super::*;
 

@@ -70,7 +70,7 @@ pub fn length_prefixed(frame: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
-    use tidings_bounds::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, mutated};
 
     use super::*;
 

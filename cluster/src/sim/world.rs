@@ -10,7 +10,7 @@ mod stats;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidings_bounds::sim::SimRng;
+use tidings_test_support::sim::SimRng;
 
 use crate::proto::{LinkId, Rules};
 use host::Host;

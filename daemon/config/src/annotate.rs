@@ -238,7 +238,7 @@ mod tests {
 
 #[cfg(test)]
 mod golden {
-    use tidings_bounds::golden::assert_snapshot;
+    use tidings_test_support::golden::assert_snapshot;
 
     use super::*;
 

@@ -5,7 +5,7 @@ mod channels;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use tidings_base::{pem, text_file::redact_path};
+use tidings_common::{pem, text_file::redact_path};
 use tidings_storage::mongo::{UNAVAILABLE_REASON, parse_uri, tls_files, uri_warnings};
 
 use super::{Channel, Config, problem::Problems, value_type, warnings::is_loopback};

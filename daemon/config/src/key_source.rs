@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use tidings_base::text_file::{self, redact_path};
 use tidings_cluster::ClusterKey;
+use tidings_common::text_file::{self, redact_path};
 
 use super::Secret;
 

@@ -80,8 +80,9 @@ pub use streams::Stream;
 pub use summary::describe;
 pub use url::Url;
 
-pub use tidings_base::tls::TlsPaths;
-use tidings_base::{passwords, protocol, tls};
+pub use tidings_common::tls::TlsPaths;
+use tidings_common::{passwords, tls};
+use tidings_protocol as protocol;
 
 /// The complete configuration of one node.
 #[derive(Clone, Debug, PartialEq)]

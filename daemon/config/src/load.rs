@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use tidings_base::text_file;
+use tidings_common::text_file;
 
 use super::channels::ChannelBuilder;
 use super::keys::ConfigKey;

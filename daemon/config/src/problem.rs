@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tidings_base::text_file::redact_path;
+use tidings_common::text_file::redact_path;
 
 use super::source::Source;
 

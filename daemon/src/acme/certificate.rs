@@ -23,7 +23,7 @@ pub(super) enum CertificateError {
     #[error("cannot read the file: {0}")]
     Read(#[from] io::Error),
     #[error("invalid PEM: {0}")]
-    Pem(#[from] tidings_base::pem::PemError),
+    Pem(#[from] tidings_common::pem::PemError),
     #[error("the private key does not match the certificate: {0}")]
     KeyMismatch(#[from] rustls::Error),
     #[error("missing or malformed certificate")]
@@ -33,8 +33,8 @@ pub(super) enum CertificateError {
 impl Certificate {
     /// Parses a PEM string that contains both the chain and the key.
     pub(super) fn parse(directory: &str, pem: &str) -> Result<Self, CertificateError> {
-        let chain = tidings_base::pem::certificates(pem)?;
-        let key = tidings_base::pem::private_key(pem)?;
+        let chain = tidings_common::pem::certificates(pem)?;
+        let key = tidings_common::pem::private_key(pem)?;
         let leaf = chain.first().ok_or(CertificateError::Malformed)?;
         let (lifetime, domains) = lifetime_and_domains(leaf).ok_or(CertificateError::Malformed)?;
         let pair = CertifiedKey::from_der(chain, key, &ring::default_provider())?;

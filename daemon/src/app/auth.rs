@@ -296,7 +296,7 @@ impl Credentials {
 fn optional_string(name: &str, value: Option<&RawValue>) -> Result<Option<String>, AuthError> {
     let text = value
         .filter(|value| value.get() != "null")
-        .map(|value| tidings_base::id::from_json(value).ok_or(()))
+        .map(|value| tidings_common::id::from_json(value).ok_or(()))
         .transpose();
     text.map_err(|()| invalid_auth_payload(&format!("{name} is not a string: auth needs")))
 }

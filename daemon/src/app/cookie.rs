@@ -202,7 +202,7 @@ mod tests {
         #[test]
         fn verify_uses_bounded_memory(value in "(s%3A|s:)?(%41|%ff|a|[.]|=){0,200}", times in 1..90_usize) {
             let (ring, value) = (Keyring::new(["secret"]).unwrap(), value.repeat(times));
-            tidings_bounds::assert_memory_bound(10, value.as_bytes(), || ring.verify(&value));
+            tidings_test_support::assert_memory_bound(10, value.as_bytes(), || ring.verify(&value));
         }
 
         #[test]

@@ -342,7 +342,7 @@ mod tests {
 #[cfg(test)]
 mod golden {
     use clap::CommandFactory;
-    use tidings_bounds::golden::{assert_snapshot, list_arguments};
+    use tidings_test_support::golden::{assert_snapshot, list_arguments};
 
     #[test]
     fn commands_and_flags_are_unchanged() {

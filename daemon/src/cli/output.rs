@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use tidings_line::escape;
+use tidings_common::log_line::escape;
 
 /// Escapes each line of `text`, which may include untrusted names and server messages.
 pub(super) fn escape_lines(text: &str) -> String {

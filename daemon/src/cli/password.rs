@@ -44,7 +44,7 @@ pub(super) enum PasswordError {
 pub(super) fn read(from_stdin: bool) -> Result<String, PasswordError> {
     if from_stdin {
         let password = read_line(io::stdin().lock())?;
-        if let Some(warning) = tidings_base::secret::warning(&password) {
+        if let Some(warning) = tidings_common::secret::warning(&password) {
             let _ = writeln!(io::stderr(), "tidings: warning: the password: {warning}");
         }
         return Ok(password);
@@ -89,7 +89,7 @@ fn read_line(input: impl BufRead) -> Result<String, PasswordError> {
         bytes.pop();
     }
     // Whitespace may be part of a password, so strip only the line ending.
-    let text = tidings_base::text_file::decode(&bytes);
+    let text = tidings_common::text_file::decode(&bytes);
     match text
         .as_deref()
         .map(|text| text.strip_suffix('\r').unwrap_or(text))

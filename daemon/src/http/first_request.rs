@@ -142,7 +142,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Just, any, proptest};
-    use tidings_bounds::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, mutated};
 
     use super::*;
 

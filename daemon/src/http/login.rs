@@ -49,10 +49,10 @@ struct Credentials {
 struct LogoutRequest {
     #[serde(
         rename = "sessionID",
-        deserialize_with = "tidings_base::id::deserialize"
+        deserialize_with = "tidings_common::id::deserialize"
     )]
     session_id: String,
-    #[serde(deserialize_with = "tidings_base::id::deserialize")]
+    #[serde(deserialize_with = "tidings_common::id::deserialize")]
     user_id: String,
 }
 

@@ -8,15 +8,27 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 /// Lower-layer crates with their top-level modules.
 const MODULES_BY_CRATE: [(&str, &str); 2] = [
     (
-        "tidings_base",
-        "clock cookies dial histogram id live locks object passwords pem protocol random recurring \
-         refusals scrape secret shell_syntax text_file tls",
+        "tidings_common",
+        "clock cookies dial histogram id json_object locks log_line log_throttle passwords pem \
+         prometheus random rejection_log reloadable secret shell_syntax text_file tls utf8",
     ),
     (
-        "tidings_plane",
-        "backends board cursor event handler hub ids limits link notes peers recovery relay shard \
-         transport",
+        "tidings_dataplane",
+        "admin_events cursor event handler hub ids limits link linked_servers peers recovery relay \
+         room_index shard transport",
     ),
+];
+
+/// Former names of crates and top-level modules, which existing configurations may still use.
+const ALIASES: [(&str, &str); 8] = [
+    ("tidings_base", "tidings_common"),
+    ("tidings_plane", "tidings_dataplane"),
+    ("backends", "linked_servers"),
+    ("board", "room_index"),
+    ("idle", "accept_limit"),
+    ("notes", "admin_events"),
+    ("recurring", "log_throttle"),
+    ("refusals", "rejection_log"),
 ];
 
 /// Builds the filter for a `log.level` setting. Span filters in brackets are ignored.
@@ -36,6 +48,7 @@ pub(super) fn filter(level: &str) -> Targets {
 /// Rewrites the targets in a `log.level` setting to their actual crates.
 fn rewrite_targets(level: &str) -> String {
     let rewritten = level.split(',').map(|directive| {
+        let directive = &resolve_aliases(directive);
         // The cluster's recovery history is a separate crate.
         if let Some(level) = directive.trim().strip_prefix("tidings_cluster=") {
             return format!("{directive},tidings_history={level}");
@@ -53,6 +66,21 @@ fn rewrite_targets(level: &str) -> String {
     rewritten.collect::<Vec<_>>().join(",")
 }
 
+/// Replaces a former crate or top-level module name in a directive's target.
+fn resolve_aliases(directive: &str) -> String {
+    if !directive.trim().starts_with("tidings") {
+        return directive.to_owned();
+    }
+    let (target, rest) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
+    let mut segments: Vec<&str> = target.split("::").collect();
+    for segment in segments.iter_mut().take(2) {
+        if let Some((_, name)) = ALIASES.iter().find(|(alias, _)| *alias == segment.trim()) {
+            *segment = name;
+        }
+    }
+    segments.join("::") + rest
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fs, path::Path};
@@ -66,8 +94,11 @@ mod tests {
     fn targets_are_rewritten_to_their_crates() {
         for (setting, expected) in cases(
             "
-            info,tidings::shard=debug => info,tidings_plane::shard=debug
-            tidings::relay::carry => tidings_plane::relay::carry
+            info,tidings::shard=debug => info,tidings_dataplane::shard=debug
+            tidings::relay::rpc => tidings_dataplane::relay::rpc
+            tidings_plane::shard=debug => tidings_dataplane::shard=debug
+            tidings::backends=debug => tidings_dataplane::linked_servers=debug
+            hyper::idle=off => hyper::idle=off
             tidings::http=trace, tidings=debug => tidings::http=trace, tidings=debug
             warn => warn
             tidings_cluster=info => tidings_cluster=info,tidings_history=info
@@ -83,8 +114,8 @@ mod tests {
         for (target, level, expected) in [
             ("tidings::http", Level::WARN, true),
             ("tidings::http", Level::INFO, false),
-            ("tidings_plane::shard::socket", Level::DEBUG, true),
-            ("tidings_plane::shard", Level::TRACE, false),
+            ("tidings_dataplane::shard::socket", Level::DEBUG, true),
+            ("tidings_dataplane::shard", Level::TRACE, false),
             ("quinn::endpoint", Level::ERROR, false),
         ] {
             assert_eq!(

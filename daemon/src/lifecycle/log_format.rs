@@ -6,9 +6,9 @@ use std::{
 };
 
 use serde_json::Value;
-use tidings_line::{MAX_LINE_BYTES, escape, escape_truncated};
+use tidings_common::log_line::{MAX_LINE_BYTES, escape, escape_truncated};
 
-use crate::protocol::frame::truncate_utf8;
+use crate::utf8::truncate_utf8;
 
 /// Writer for a single log event.
 pub(super) struct LineWriter {

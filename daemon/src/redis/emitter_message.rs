@@ -381,7 +381,7 @@ fn split_attachments(data: Vec<Box<RawValue>>) -> Result<(Vec<Box<RawValue>>, Ve
 mod tests {
     use proptest::prelude::{any, proptest};
     use serde_json::{Value as Json, json};
-    use tidings_bounds::{assert_memory_bound, json, msgpack};
+    use tidings_test_support::{assert_memory_bound, json, msgpack};
 
     use super::*;
 

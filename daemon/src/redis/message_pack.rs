@@ -252,7 +252,7 @@ mod tests {
     use std::marker::PhantomData;
 
     use proptest::prelude::proptest;
-    use tidings_bounds::{assert_memory_bound, msgpack};
+    use tidings_test_support::{assert_memory_bound, msgpack};
 
     use super::*;
 

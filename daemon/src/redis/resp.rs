@@ -277,7 +277,7 @@ mod tests {
         collection::vec,
         prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest},
     };
-    use tidings_bounds::{assert_memory_bound, mutated};
+    use tidings_test_support::{assert_memory_bound, mutated};
 
     use super::*;
 

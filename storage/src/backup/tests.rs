@@ -4,7 +4,7 @@ use std::io::Cursor;
 
 use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, proptest};
-use tidings_bounds::{assert_memory_bound, mutated};
+use tidings_test_support::{assert_memory_bound, mutated};
 
 use super::decode::{BackupError, Block, Decoder};
 use super::format::{BackupInfo, CHECKSUM_LEN, Encoder, MAGIC, Row};

@@ -136,7 +136,7 @@ impl<'a> Iterator for WriteIter<'a> {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::{Strategy, any, proptest};
-    use tidings_bounds::{assert_memory_bound_with_base, mutated};
+    use tidings_test_support::{assert_memory_bound_with_base, mutated};
 
     use super::super::scan::{ScanResult, SegmentScanner};
     use super::*;

@@ -93,8 +93,8 @@ fn code_map_lists_every_module() {
     let text = read(&root().join("docs/WEBSOCKET_ARCHITECTURE.md"));
     let mut missing = Vec::new();
     for name in [
-        "daemon/base",
-        "daemon/plane",
+        "daemon/common",
+        "daemon/dataplane",
         "daemon",
         "storage",
         "cluster",

@@ -344,7 +344,7 @@ impl AccountWorker {
 
 #[cfg(test)]
 mod golden {
-    use tidings_bounds::golden::Samples;
+    use tidings_test_support::golden::Samples;
 
     use super::*;
 

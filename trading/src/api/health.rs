@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration}
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
-use tidings_base::reloadable::Reloadable;
+use tidings_common::reloadable::Reloadable;
 
 use super::Api;
 use crate::{

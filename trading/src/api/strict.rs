@@ -51,5 +51,5 @@ pub(super) fn reject_ignored_input(request: &HttpRequest) -> Result<(), ApiError
 /// Id of an order or a flatten job. A JSON integer is accepted as its decimal digits.
 #[derive(Clone, Debug, serde::Deserialize)]
 pub(crate) struct RequestId(
-    #[serde(deserialize_with = "tidings_base::id::deserialize")] pub(crate) String,
+    #[serde(deserialize_with = "tidings_common::id::deserialize")] pub(crate) String,
 );

@@ -8,7 +8,7 @@ use std::{
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use tidings_base::{
+use tidings_common::{
     secret::{self, SecretFile},
     text_file::redact_path,
 };

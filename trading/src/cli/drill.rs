@@ -126,7 +126,7 @@ async fn run_round_trip(
     symbol: &str,
     verify_position: &impl AsyncFn(Decimal) -> Result<(), String>,
 ) -> Result<(), CliError> {
-    let text = tidings_base::text_file::read(config).map_err(|error| error.to_string())?;
+    let text = tidings_common::text_file::read(config).map_err(|error| error.to_string())?;
     let mut table: toml::Table = text
         .parse()
         .map_err(|_| "failed to parse the settings".to_owned())?;

@@ -19,7 +19,7 @@ pub(super) type BrokerResult = Result<Box<dyn Broker>, String>;
 
 /// Reads a file of `NAME=value` lines in shell or dotenv syntax.
 pub(super) fn read_env_file(path: &Path) -> Result<BTreeMap<String, String>, CliError> {
-    let text = tidings_base::text_file::read(path);
+    let text = tidings_common::text_file::read(path);
     let text = text.map_err(|error| CliError(EX_USAGE, format!("{}: {error}", path.display())))?;
     parse_env(&text).map_err(|line| {
         let path = path.display();

@@ -107,7 +107,7 @@ pub(super) fn find_discrepancies(trades: &[&Trade], holdings: &[Holdings]) -> Ve
 
 #[cfg(test)]
 mod golden {
-    use tidings_bounds::golden::Samples;
+    use tidings_test_support::golden::Samples;
 
     use super::*;
 

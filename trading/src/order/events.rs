@@ -351,7 +351,7 @@ pub(crate) enum OrderAction {
 
 #[cfg(test)]
 mod golden {
-    use tidings_bounds::golden::Samples;
+    use tidings_test_support::golden::Samples;
 
     use super::*;
 

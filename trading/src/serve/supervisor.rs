@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use tidings_base::reloadable::Reloadable;
+use tidings_common::reloadable::Reloadable;
 use tokio::{
     sync::{mpsc, oneshot},
     task::{AbortHandle, JoinSet},

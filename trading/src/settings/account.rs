@@ -3,7 +3,7 @@
 use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 use serde::Deserialize;
-use tidings_base::shell_syntax;
+use tidings_common::shell_syntax;
 
 use super::{
     SettingsError,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde::Deserialize;
-use tidings_base::{
+use tidings_common::{
     secret::{self, SecretFile},
     shell_syntax::{self, Finding},
     text_file::redact_path,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::oracle::Oracle;
 use crate::slots::{Cursor, Position, Room, SlotNo};
-use tidings_bounds::sim::SimRng;
+use tidings_test_support::sim::SimRng;
 
 /// The offset that a client presents when it reconnects. Without a cursor it is an arbitrary string
 /// that the server did not issue.

@@ -2,7 +2,7 @@
 
 use crate::slots::rows::{CorruptRowError, PromiseTable, RowChanges, memory::MemoryRows};
 use crate::slots::{EpochAssignment, EpochId, LogWrite, Membership, SlotNo, StoredSlot};
-use tidings_bounds::sim::SimRng;
+use tidings_test_support::sim::SimRng;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct SimDisk {

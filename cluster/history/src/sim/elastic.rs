@@ -6,7 +6,7 @@
 use super::scenarios::assert_rule_required;
 use super::world::{FaultProfile, FaultRates, SeenElastic, World};
 use crate::slots::{Rule, Rules, SlotMessage};
-use tidings_bounds::sim::{SimRng, run_seeds, seeds};
+use tidings_test_support::sim::{SimRng, run_seeds, seeds};
 
 fn run(seed: u64) -> Result<SeenElastic, String> {
     let mut rng = SimRng::new(seed);

@@ -19,7 +19,7 @@ const MAX_SEARCH_SEEDS: u64 = 1500;
 /// Returns a seed that fails without `rule`, and the failure. Tries `known_seed` first.
 fn missed(rule: Rule, known_seed: u64, run: RunFn) -> Option<(u64, String)> {
     let failed = |seed| Some((seed, run(seed, Rules::without(rule)).err()?));
-    let seeds = tidings_bounds::sim::env_u64("TIDINGS_SIM_MUTANT_SEEDS", MAX_SEARCH_SEEDS);
+    let seeds = tidings_test_support::sim::env_u64("TIDINGS_SIM_MUTANT_SEEDS", MAX_SEARCH_SEEDS);
     failed(known_seed).or_else(|| (1..=seeds).find_map(failed))
 }
 

@@ -26,7 +26,7 @@ use crate::slots::{
 pub(super) use fault_rates::FaultRates;
 use host::Host;
 pub(super) use stats::{Seen, elastic::Seen as SeenElastic};
-use tidings_bounds::sim::SimRng;
+use tidings_test_support::sim::SimRng;
 
 /// Duration of fault injection.
 const FAULT_PHASE_MS: u64 = 15_000;

@@ -1,6 +1,6 @@
 use proptest::prelude::{ProptestConfig, Strategy, any, prop_oneof, proptest};
 use proptest::{collection, prop_assert, prop_assert_eq};
-use tidings_bounds::{assert_memory_bound, mutated};
+use tidings_test_support::{assert_memory_bound, mutated};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Event counts over all simulated worlds.
 
 use crate::proto::ControlFrame;
-use tidings_bounds::sim_stats;
+use tidings_test_support::sim_stats;
 
 sim_stats! { pub(in crate::sim), more than 50:
     starts kills stops drains cuts losses timeouts hangups distrusts downs joins

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use tidings_base::secret::SecretFile;
+use tidings_common::secret::SecretFile;
 use toml::Value;
 
 use super::super::keys::SECTIONS;

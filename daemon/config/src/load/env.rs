@@ -1,7 +1,7 @@
 //! Settings from environment variables: `TIDINGS_SECTION__KEY`, plus conventional ones such as
 //! `CLUSTER_PORT`.
 
-use tidings_base::shell_syntax::{self, Finding};
+use tidings_common::shell_syntax::{self, Finding};
 
 use super::super::channels::{CHANNEL_KEYS, PARAM_KEYS};
 use super::super::keys::SECTIONS;

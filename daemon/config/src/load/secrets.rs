@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use tidings_base::secret::{SecretFile, warning};
-use tidings_base::shell_syntax::{self, Finding};
-use tidings_base::text_file::redact_path;
+use tidings_common::secret::{SecretFile, warning};
+use tidings_common::shell_syntax::{self, Finding};
+use tidings_common::text_file::redact_path;
 
 use super::super::problem::{Problem, Problems};
 use super::super::value_type::{self, ValueType};

@@ -1,7 +1,7 @@
 //! Detects likely mistakes in values: unexpanded shell syntax, and quotes in secrets.
 
-use tidings_base::secret;
-use tidings_base::shell_syntax::{self, Finding};
+use tidings_common::secret;
+use tidings_common::shell_syntax::{self, Finding};
 
 use super::super::keys::{ConfigKey, SECTIONS};
 use super::{Location, Problems, RawSetting, Source};

@@ -229,7 +229,10 @@ struct PasswordBody {
 
 #[derive(Deserialize)]
 struct SessionBody {
-    #[serde(rename = "userId", deserialize_with = "tidings_base::id::deserialize")]
+    #[serde(
+        rename = "userId",
+        deserialize_with = "tidings_common::id::deserialize"
+    )]
     user: String,
     ttl: Option<u64>,
 }

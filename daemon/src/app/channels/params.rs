@@ -4,7 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use serde::Serialize;
 use serde_json::value::RawValue;
-use tidings_base::id;
+use tidings_common::id;
 
 use super::reply::to_raw_json;
 use crate::{

@@ -1,7 +1,7 @@
 //! Checks that parsing any hook response uses bounded memory.
 
 use proptest::prelude::{Just, proptest};
-use tidings_bounds::{assert_memory_bound, json, mutated};
+use tidings_test_support::{assert_memory_bound, json, mutated};
 
 use super::parse_responses;
 

@@ -164,7 +164,7 @@ fn parse_rooms(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
 /// Parses `except`, which is a single name or a possibly empty list.
 fn parse_except(fields: &Fields<'_>) -> Result<Vec<String>, ApiError> {
     let allowed = "a string or a list of strings";
-    if let Some(name) = fields.raw("except").and_then(tidings_base::id::from_json) {
+    if let Some(name) = fields.raw("except").and_then(tidings_common::id::from_json) {
         return Ok(vec![name]);
     }
     let names = fields.string_list("except", allowed)?.unwrap_or_default();

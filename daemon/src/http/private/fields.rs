@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tidings_base::id;
+use tidings_common::id;
 
 use super::error::ApiError;
 use crate::json_object::{RawObject, describe_type};

@@ -251,7 +251,7 @@ mod tests {
 #[cfg(test)]
 mod golden {
     use serde_json::Value;
-    use tidings_bounds::golden::assert_snapshot;
+    use tidings_test_support::golden::assert_snapshot;
 
     /// Removes explanatory texts, which may change.
     fn strip_prose(value: &mut Value) {

@@ -1,7 +1,7 @@
 //! Checks that parsing any PROXY protocol header uses bounded memory.
 
 use proptest::prelude::{Just, prop_oneof, proptest};
-use tidings_bounds::{assert_memory_bound, mutated};
+use tidings_test_support::{assert_memory_bound, mutated};
 
 use super::header::{bytes_needed, parse};
 

@@ -180,7 +180,7 @@ fn take_payload<'b>(remaining: &mut u64, bytes: &mut &'b [u8]) -> &'b [u8] {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{any, prop_assert_eq, proptest};
-    use tidings_bounds::assert_memory_bound;
+    use tidings_test_support::assert_memory_bound;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::{Strategy, any, prop_oneof, proptest};
 use proptest::test_runner::{Config, RngSeed};
 use tempfile::TempDir;
-use tidings_bounds::{assert_memory_bound, json};
+use tidings_test_support::{assert_memory_bound, json};
 
 use super::*;
 use crate::embedded::{

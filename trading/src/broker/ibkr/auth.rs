@@ -144,7 +144,7 @@ impl Authenticator {
 
 fn parse_private_key(pem: &str) -> Result<RsaKeyPair, String> {
     let rsa_key =
-        tidings_base::pem::private_key(pem).map_err(|error| format!("secret: {error}"))?;
+        tidings_common::pem::private_key(pem).map_err(|error| format!("secret: {error}"))?;
     let pair = match &rsa_key {
         PrivateKeyDer::Pkcs1(rsa_key) => RsaKeyPair::from_der(rsa_key.secret_pkcs1_der()),
         rsa_key => RsaKeyPair::from_pkcs8(rsa_key.secret_der()),

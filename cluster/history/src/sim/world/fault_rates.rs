@@ -5,7 +5,7 @@
 //! seed (swarm testing: Groce and others 2012).
 
 use super::FaultProfile;
-use tidings_bounds::sim::SimRng;
+use tidings_test_support::sim::SimRng;
 
 /// Fault rates of one world. Durations are upper bounds.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use super::host::Emit;
 use super::operations::room;
 use super::{CheckResult, Client, Event, FaultProfile, FaultRates, World};
 use crate::slots::{Rules, SlotMessage};
-use tidings_bounds::sim::SimRng;
+use tidings_test_support::sim::SimRng;
 
 /// The slot and the room that scenarios use.
 const SLOT: u8 = 0;

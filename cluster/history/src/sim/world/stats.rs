@@ -1,6 +1,6 @@
 //! Counters of simulated events, summed over all runs.
 
-use tidings_bounds::sim_stats;
+use tidings_test_support::sim_stats;
 
 sim_stats! { pub(in crate::sim), more than 20:
     messages messages_lost starts kills power_cuts drains links_blocked clock_steps hosts_added hosts_removed
@@ -10,7 +10,7 @@ sim_stats! { pub(in crate::sim), more than 20:
 
 /// Counters for worlds with automatic membership.
 pub(in crate::sim) mod elastic {
-    use tidings_bounds::sim_stats;
+    use tidings_test_support::sim_stats;
 
     sim_stats! { pub(in crate::sim), more than 20:
         joined left returned destroyed cloned forgotten resets rosters removed_dead gaps

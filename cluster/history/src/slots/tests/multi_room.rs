@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::cluster::{TestCluster, committed_position, settings};
 use super::settings_with_chunk_entries;
 use crate::slots::*;
-use tidings_bounds::sim::SimRng;
+use tidings_test_support::sim::SimRng;
 
 const ROOMS: [TestRoom; 4] = [
     TestRoom::new("a:0", 0),

@@ -3,7 +3,7 @@
 
 use proptest::prelude::{ProptestConfig, Strategy, any, proptest};
 use proptest::{collection, prop_assert_eq};
-use tidings_bounds::{assert_memory_bound, mutated};
+use tidings_test_support::{assert_memory_bound, mutated};
 
 use super::*;
 use crate::slots::samples::Sample;

@@ -118,7 +118,7 @@ fn is_path_byte(byte: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::{Just, proptest};
-    use tidings_bounds::{assert_memory_bound_with_base, mutated};
+    use tidings_test_support::{assert_memory_bound_with_base, mutated};
 
     use super::*;
 

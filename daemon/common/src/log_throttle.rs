@@ -1,0 +1,145 @@
+//! Rate limiting for repeated log messages: at most one line a minute, with a count and one
+//! example.
+//!
+//! A client that floods the node can neither flood the log nor make it use more memory.
+
+use std::sync::{
+    Mutex,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use crate::utf8::truncate_utf8;
+
+/// Minimum time between two log lines.
+const LOG_INTERVAL_MS: u64 = 60_000;
+
+/// Maximum length of an example.
+const MAX_EXAMPLE_BYTES: usize = 200;
+
+/// Throttles the logging of one kind of recurring event.
+#[derive(Debug, Default)]
+pub struct LogThrottle {
+    /// Earliest time of the next log line, in Unix milliseconds.
+    next_log_at_ms: AtomicU64,
+    /// Number of occurrences since the last log line.
+    count: AtomicU64,
+    /// An example from those occurrences.
+    example: Mutex<Option<String>>,
+}
+
+/// The content of one throttled log line.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LogSummary {
+    /// Number of occurrences since the previous line.
+    pub count: u64,
+    /// An example from those occurrences.
+    pub example: String,
+}
+
+impl LogThrottle {
+    /// Creates a throttle that lets the first occurrence through.
+    pub const fn new() -> Self {
+        Self {
+            next_log_at_ms: AtomicU64::new(0),
+            count: AtomicU64::new(0),
+            example: Mutex::new(None),
+        }
+    }
+
+    /// Counts one occurrence. Returns a summary to log unless one was returned within the last
+    /// minute.
+    pub fn record(&self, now_ms: u64, example: impl FnOnce() -> String) -> Option<LogSummary> {
+        self.count.fetch_add(1, Relaxed);
+        if self.try_claim_log_slot(now_ms) {
+            return Some(self.take_summary(truncate_example(&example())));
+        }
+        // If another thread holds the lock, its example will do.
+        if let Ok(mut stored) = self.example.try_lock()
+            && stored.is_none()
+        {
+            *stored = Some(truncate_example(&example()));
+        }
+        None
+    }
+
+    /// Returns a summary of suppressed occurrences once a minute has passed since the last line.
+    /// Call this every few seconds.
+    pub fn flush(&self, now_ms: u64) -> Option<LogSummary> {
+        if self.count.load(Relaxed) == 0 || !self.try_claim_log_slot(now_ms) {
+            return None;
+        }
+        Some(self.take_summary(String::new()))
+    }
+
+    /// Returns whether a line is due. If so, the caller has claimed it and must log it.
+    fn try_claim_log_slot(&self, now_ms: u64) -> bool {
+        let next = self.next_log_at_ms.load(Relaxed);
+        // The second condition handles a clock that jumped backwards.
+        let is_due = now_ms >= next || next > now_ms + LOG_INTERVAL_MS;
+        let then = now_ms + LOG_INTERVAL_MS;
+        is_due
+            && (self
+                .next_log_at_ms
+                .compare_exchange(next, then, Relaxed, Relaxed))
+            .is_ok()
+    }
+
+    fn take_summary(&self, example: String) -> LogSummary {
+        let stored = self.example.try_lock().ok().and_then(|mut it| it.take());
+        LogSummary {
+            count: self.count.swap(0, Relaxed).max(1),
+            example: match example.is_empty() {
+                true => stored.unwrap_or_default(),
+                false => example,
+            },
+        }
+    }
+}
+
+fn truncate_example(example: &str) -> String {
+    truncate_utf8(example, MAX_EXAMPLE_BYTES).to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_700_000_000_000;
+
+    fn summary(count: u64, example: &str) -> Option<LogSummary> {
+        let example = example.to_owned();
+        Some(LogSummary { count, example })
+    }
+
+    #[test]
+    fn logs_first_occurrence_then_once_a_minute() {
+        let it = LogThrottle::new();
+        assert_eq!(it.flush(NOW), None);
+        assert_eq!(it.record(NOW, || "a".into()), summary(1, "a"));
+        for n in 0..1000 {
+            assert_eq!(it.record(NOW + n, || format!("b{n}")), None);
+        }
+        assert_eq!(it.flush(NOW + LOG_INTERVAL_MS - 1), None);
+        assert_eq!(it.flush(NOW + LOG_INTERVAL_MS), summary(1000, "b0"));
+        assert_eq!(it.flush(NOW + 2 * LOG_INTERVAL_MS), None);
+        assert_eq!(
+            it.record(NOW + 2 * LOG_INTERVAL_MS, || "c".into()),
+            summary(1, "c")
+        );
+    }
+
+    #[test]
+    fn backward_clock_jump_does_not_suppress_logging() {
+        let it = LogThrottle::new();
+        assert!(it.record(NOW, String::new).is_some());
+        assert!(it.record(NOW - 3_600_000, String::new).is_some());
+    }
+
+    #[test]
+    fn example_is_truncated() {
+        let logged = LogThrottle::new()
+            .record(NOW, || "ä".repeat(MAX_EXAMPLE_BYTES))
+            .unwrap();
+        assert_eq!(logged.example.len(), MAX_EXAMPLE_BYTES);
+    }
+}

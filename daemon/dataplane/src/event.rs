@@ -1,0 +1,474 @@
+//! Event types, from an emit request to the encoded frames that shards deliver.
+
+pub(crate) mod length_prefixed;
+mod room;
+
+use std::{
+    collections::HashSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::{Buf, BufMut, Bytes};
+use serde_json::{json, value::RawValue};
+use tokio::sync::mpsc;
+
+use crate::{
+    cursor::{Cursor, slot::Offset},
+    protocol::{
+        frame::Frame,
+        socket::{self, EventTemplate},
+    },
+};
+
+use length_prefixed::{put_list, take_each, take_list, take_string};
+pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
+
+/// Node-local id of a namespace.
+pub type NamespaceId = u32;
+
+/// The implicit room of all sockets in a namespace. Its name is invalid for clients and backends.
+pub const BROADCAST_ROOM: &str = "";
+
+/// How long an emit's id is remembered. A retry within this window is not delivered again.
+pub const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(120);
+
+/// Prefix of the ids of emits that come from database changes.
+pub const CHANGE_ID_PREFIX: &str = "change:";
+
+/// Returns whether an emit id denotes a database change, which two nodes may both emit.
+pub(crate) fn is_change_id(id: &str) -> bool {
+    id.starts_with(CHANGE_ID_PREFIX)
+}
+
+/// The delivery guarantee of a room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoomClass {
+    /// At most once, in order, while connected.
+    Live,
+    /// Only the newest value, at most one per interval.
+    Conflated(Duration),
+    /// Every event, including those missed during a disconnect shorter than the recovery window.
+    Recoverable,
+}
+
+/// A Socket.IO event before encoding.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// Event name.
+    pub name: String,
+    /// Arguments, each as raw JSON.
+    pub args: Vec<Box<RawValue>>,
+    /// Binary attachments that placeholders in `args` refer to.
+    pub attachments: Vec<Bytes>,
+}
+
+/// A request to emit an event to rooms.
+#[derive(Clone, Debug)]
+pub struct EmitRequest {
+    /// Namespace name.
+    pub namespace: String,
+    /// Target rooms; empty for the whole namespace.
+    pub rooms: Vec<String>,
+    /// Rooms whose members are excluded. A socket id also counts as a room.
+    pub except: Vec<String>,
+    /// The event to emit.
+    pub event: Event,
+    /// Whether the event may be dropped for a client that is not writable.
+    pub volatile: bool,
+    /// The caller's idempotency key.
+    pub id: Option<String>,
+    /// Whether to deliver only to this node's clients.
+    pub local: bool,
+}
+
+/// Delivery mode of an emit.
+#[derive(Clone, Debug)]
+pub(crate) enum Delivery {
+    Live,
+    Volatile,
+    /// Only the newest value per room is delivered; `stamp` orders the room's values on this node.
+    Conflated {
+        stamp: u64,
+        interval: Duration,
+        /// Conflation key: in an outbox, a newer value replaces one with the same key.
+        key: u64,
+    },
+    /// A committed entry of a recoverable room.
+    Recoverable {
+        /// The entry's location in the log.
+        offset: Offset,
+        /// The emit's id, if it was copied to many rooms. A socket gets only one of the copies.
+        copy_id: Option<Bytes>,
+    },
+    /// Each member's acknowledgement is collected.
+    Acknowledged(Arc<AckRequest>),
+}
+
+/// State shared by the shards that deliver an emit with acknowledgements.
+#[derive(Debug)]
+pub(crate) struct AckRequest {
+    /// Packet id, identical for all recipients.
+    pub(crate) id: u64,
+    /// Channel on which shards report recipients and acknowledgements.
+    pub(crate) reports: mpsc::UnboundedSender<AckReport>,
+}
+
+/// A shard's report to the collector of an `AckRequest`.
+#[derive(Debug)]
+pub(crate) enum AckReport {
+    /// The shard sent the emit to these sockets.
+    Sent(Vec<Arc<str>>),
+    /// A socket acknowledged.
+    Acked(ClientAck),
+    /// A socket disconnected without acknowledging.
+    Disconnected(Arc<str>),
+}
+
+/// A client's acknowledgement: socket id, JSON array of arguments, and attachments.
+pub type ClientAck = (Arc<str>, String, Vec<Bytes>);
+
+/// An encoded emit, ready for delivery by shards.
+#[derive(Debug)]
+pub struct Emit {
+    pub(crate) namespace: NamespaceId,
+    /// Never empty; `BROADCAST_ROOM` for a broadcast.
+    pub(crate) rooms: Vec<Arc<str>>,
+    pub(crate) except: Vec<Arc<str>>,
+    pub(crate) body: EncodedEvent,
+    pub(crate) delivery: Delivery,
+}
+
+/// An event's frames, encoded once and shared by all recipients.
+#[derive(Debug)]
+pub(crate) struct EncodedEvent {
+    /// When this node started delivering the event.
+    started_at: Instant,
+    template: EventTemplate,
+    plain_frames: Vec<Frame>,
+    /// Frames with a trailing `null`, present if the last argument is a string. A client with a
+    /// `pid` would otherwise take that string for its offset.
+    pid_frames: Option<Vec<Frame>>,
+    /// Frames with the single-slot cursor of a recoverable entry.
+    offset_frames: Option<Vec<Frame>>,
+}
+
+impl EncodedEvent {
+    /// Encodes an event that requests no acknowledgement.
+    pub(crate) fn new(namespace: &str, event: &Event, offset: Option<Offset>) -> Self {
+        let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
+        let template = EventTemplate::new(namespace, &event.name, &args, &event.attachments);
+        let pid_frames = template
+            .ends_in_string()
+            .then(|| template.frames(Some("null")));
+        let offset_frames =
+            offset.map(|offset| template.frames(Some(&cursor_arg(&offset.encode()))));
+        Self {
+            started_at: Instant::now(),
+            plain_frames: template.frames(None),
+            pid_frames,
+            offset_frames,
+            template,
+        }
+    }
+
+    /// Encodes an event that requests an acknowledgement. The client sees the callback as the last
+    /// argument, so it cannot mistake a string for an offset.
+    pub(crate) fn with_ack(namespace: &str, event: &Event, id: u64) -> Self {
+        let args: Vec<&str> = event.args.iter().map(|arg| arg.get()).collect();
+        let (name, attachments) = (&event.name, &event.attachments);
+        let template = EventTemplate::with_id(namespace, Some(id), name, &args, attachments);
+        Self {
+            started_at: Instant::now(),
+            plain_frames: template.frames(None),
+            template,
+            pid_frames: None,
+            offset_frames: None,
+        }
+    }
+
+    /// Returns whether these frames encode `event`.
+    pub(crate) fn encodes(&self, event: &Event) -> bool {
+        self.event().to_bytes() == event.to_bytes()
+    }
+
+    /// Reconstructs the event, for sending to a peer.
+    pub(crate) fn event(&self) -> Event {
+        let (name, args) = self.template.event();
+        Event {
+            name,
+            args,
+            attachments: self.template.attachments().collect(),
+        }
+    }
+
+    /// Returns when this node started delivering the event; for a recoverable event, that is after
+    /// its commit.
+    pub(crate) fn started_at(&self) -> Instant {
+        self.started_at
+    }
+
+    /// Returns the frames for a client without a `pid`.
+    pub(crate) fn plain_frames(&self) -> &[Frame] {
+        &self.plain_frames
+    }
+
+    /// Returns the frames of a live event for a client with a `pid`.
+    pub(crate) fn pid_frames(&self) -> &[Frame] {
+        self.pid_frames.as_deref().unwrap_or(&self.plain_frames)
+    }
+
+    /// Returns whether clients with a `pid` need different frames.
+    pub(crate) fn has_distinct_pid_frames(&self) -> bool {
+        self.pid_frames.is_some()
+    }
+
+    /// Returns the frames whose cursor is exactly this entry's offset.
+    pub(crate) fn offset_frames(&self) -> Option<&[Frame]> {
+        self.offset_frames.as_deref()
+    }
+
+    /// Encodes frames that end in `cursor`.
+    pub(crate) fn frames_with_cursor(&self, cursor: &Cursor) -> Vec<Frame> {
+        self.template.frames(Some(&cursor_arg(&cursor.encode())))
+    }
+}
+
+/// Quotes an encoded cursor as a JSON string. It never needs escaping.
+fn cursor_arg(cursor: &str) -> String {
+    format!("\"{cursor}\"")
+}
+
+/// Deduplicates room names. An empty list becomes `BROADCAST_ROOM`.
+pub(crate) fn room_names(rooms: &[String]) -> Vec<Arc<str>> {
+    if rooms.is_empty() {
+        return vec![Arc::from(BROADCAST_ROOM)];
+    }
+    /// Up to this many rooms, a linear search is faster than hashing.
+    const MAX_LINEAR_SEARCH: usize = 16;
+    let mut names: Vec<Arc<str>> = Vec::with_capacity(rooms.len());
+    let mut seen = HashSet::new();
+    for room in rooms {
+        let is_new = match rooms.len() <= MAX_LINEAR_SEARCH {
+            true => !names.iter().any(|name| **name == **room),
+            false => seen.insert(room),
+        };
+        if is_new {
+            names.push(Arc::from(room.as_str()));
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+impl Event {
+    /// Creates an event from raw JSON arguments.
+    pub(crate) fn for_test(name: &str, args: &[&str]) -> Self {
+        let args = args.iter().map(|arg| (*arg).to_owned());
+        Self {
+            name: name.to_owned(),
+            args: args
+                .map(|arg| RawValue::from_string(arg).unwrap())
+                .collect(),
+            attachments: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+impl Emit {
+    /// Creates an emit to one room of the main namespace.
+    pub(crate) fn for_test(event: &Event, room: &str, delivery: Delivery) -> Self {
+        Self {
+            namespace: 0,
+            rooms: vec![room.into()],
+            except: Vec::new(),
+            body: EncodedEvent::new("/", event, None),
+            delivery,
+        }
+    }
+}
+
+/// Format version of a serialized event.
+const STORED_VERSION: u8 = 1;
+
+impl Event {
+    /// Serializes the event for the log: a version byte, then name, arguments and attachments as
+    /// lists. Each list has a count and each item a length (32 bits, big-endian).
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        let mut bytes = Vec::with_capacity(self.stored_len());
+        self.write_to(&mut bytes);
+        bytes.into()
+    }
+
+    /// Returns the length of the output of `to_bytes`.
+    pub(crate) fn stored_len(&self) -> usize {
+        let args = self.args.iter().map(|arg| arg.get().len());
+        let parts = args.chain(self.attachments.iter().map(Bytes::len));
+        // Version, three counts, and each item with its length prefix.
+        1 + 3 * 4 + 4 + self.name.len() + parts.map(|len| 4 + len).sum::<usize>()
+    }
+
+    /// Appends the serialized event to `bytes`.
+    pub(crate) fn write_to(&self, bytes: &mut impl BufMut) {
+        bytes.put_u8(STORED_VERSION);
+        put_list(bytes, std::iter::once(self.name.as_bytes()));
+        put_list(bytes, self.args.iter().map(|arg| arg.get().as_bytes()));
+        let attachments = self.attachments.iter();
+        put_list(bytes, attachments.map(|attachment| &attachment[..]));
+    }
+
+    /// Decodes the output of [`Event::to_bytes`]. Returns `None` if it is corrupt or has another
+    /// version.
+    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<Self> {
+        let mut rest = bytes.clone();
+        if rest.try_get_u8() != Ok(STORED_VERSION) {
+            return None;
+        }
+        // The name is a list of one.
+        rest.try_get_u32().ok().filter(|count| *count == 1)?;
+        let arg = |rest: &mut Bytes| RawValue::from_string(take_string(rest)?).ok();
+        Some(Self {
+            name: take_string(&mut rest)?,
+            args: take_each(&mut rest, arg)?,
+            attachments: take_list(&mut rest)?,
+        })
+    }
+}
+
+/// Replaces attachment placeholders in `args` with `{"base64": …}`, leaving the rest verbatim.
+/// Arguments are not parsed into values, which cannot represent all the JSON that clients and
+/// backends send.
+///
+/// An attachment may be referenced more than once, though no client library does so. To prevent
+/// amplification, placeholders are left in place once the output reaches a few times the
+/// attachments' total size.
+pub fn inline_attachments(
+    args: impl IntoIterator<Item = Box<RawValue>>,
+    attachments: &[Bytes],
+) -> Vec<Box<RawValue>> {
+    const MAX_EXPANSION_FACTOR: usize = 4;
+    let args = args.into_iter();
+    if attachments.is_empty() {
+        return args.collect();
+    }
+    let mut left = attachments.iter().map(Bytes::len).sum::<usize>() * MAX_EXPANSION_FACTOR;
+    let mut encode_attachment = |bytes: &Bytes| {
+        left = left.checked_sub(bytes.len())?;
+        Some(json!({ "base64": BASE64_STANDARD.encode(bytes) }).to_string())
+    };
+    let args = args.map(|arg| {
+        let text = socket::replace_placeholders(arg.get(), attachments, &mut encode_attachment);
+        RawValue::from_string(text).expect("replacing placeholders keeps the JSON valid")
+    });
+    args.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
+    use tidings_test_support::{assert_memory_bound, mutated};
+
+    use super::*;
+
+    #[test]
+    fn room_names_are_deduplicated() {
+        for count in [3, 300] {
+            let rooms: Vec<String> = (0..count)
+                .map(|n| format!("r{}", n % (count - 1)))
+                .collect();
+            let names = room_names(&rooms);
+            assert!(
+                names
+                    .iter()
+                    .map(|name| &**name)
+                    .eq(rooms[..count - 1].iter().map(|it| &**it))
+            );
+        }
+    }
+
+    #[test]
+    fn repeated_placeholder_is_inlined_up_to_a_limit() {
+        let arg = || RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap();
+        let args = inline_attachments([arg(), arg()], &[Bytes::from_static(b"one")]);
+        assert!(args.iter().all(|arg| arg.get() == r#"{"base64":"b25l"}"#));
+        let many = (0..9).map(|_| arg());
+        let args = inline_attachments(many, &[Bytes::from_static(b"one")]);
+        assert_eq!(args[8].get(), arg().get());
+    }
+
+    proptest! {
+        #[test]
+        fn stored_event_round_trips(
+            name in ".{0,20}",
+            args in proptest::collection::vec(any::<i64>(), 0..4),
+            attachments in proptest::collection::vec(
+                proptest::collection::vec(any::<u8>(), 0..20), 0..3),
+        ) {
+            let event = Event {
+                name,
+                args: args
+                    .iter()
+                    .map(|arg| RawValue::from_string(arg.to_string()).unwrap())
+                    .collect(),
+                attachments: attachments.into_iter().map(Bytes::from).collect(),
+            };
+            assert_eq!(event.to_bytes().len(), event.stored_len());
+            let back = Event::from_bytes(&event.to_bytes()).unwrap();
+            prop_assert_eq!(format!("{event:?}"), format!("{back:?}"));
+        }
+
+        #[test]
+        fn event_is_recoverable_from_its_frames(
+            name in "[a-z\"é]{1,9}",
+            args in proptest::collection::vec(".{0,9}", 0..3),
+            attachment in proptest::collection::vec(any::<u8>(), 0..9),
+        ) {
+            let args = args.iter().map(|arg| serde_json::value::to_raw_value(arg).unwrap());
+            let mut args: Vec<_> = args.collect();
+            args.push(RawValue::from_string(r#"{"_placeholder":true,"num":0}"#.into()).unwrap());
+            let event = Event { name, args, attachments: vec![attachment.into()] };
+            let body = EncodedEvent::new("/x", &event, None);
+            prop_assert_eq!(format!("{:?}", body.event()), format!("{event:?}"));
+        }
+
+        /// Repeated placeholders must not amplify a small input.
+        #[test]
+        fn inlining_memory_is_bounded(
+            text in tidings_test_support::json(&["_placeholder", "num"]),
+            count in 0..3000_usize,
+            attachment in proptest::collection::vec(any::<u8>(), 0..3000),
+        ) {
+            let text = match serde_json::from_str::<&RawValue>(&text) {
+                Ok(json) => json.get(),
+                Err(_) => "0",
+            };
+            let placeholder = r#"{"_placeholder":true,"num":0},"#;
+            let args = format!("[{}{text}]", placeholder.repeat(count));
+            let args: Vec<Box<RawValue>> = serde_json::from_str(&args).unwrap();
+            let input = [text.as_bytes(), &[0].repeat(count * placeholder.len()), &attachment].concat();
+            let attachments = [Bytes::from(attachment)];
+            let inlined = assert_memory_bound(300, &input, || inline_attachments(args, &attachments));
+            let length = inlined.iter().map(|arg| arg.get().len()).sum::<usize>();
+            assert!(length <= 8 * input.len() + 100, "{length} of {}", input.len());
+        }
+
+        #[test]
+        fn decode_memory_is_bounded(
+            bytes in mutated(proptest::collection::vec(any::<i64>(), 0..9).prop_map(|args| {
+                let args = args.iter().map(|arg| serde_json::value::to_raw_value(arg).unwrap());
+                let attachments = vec![Bytes::new(); 3];
+                let event = Event { name: "e".into(), args: args.collect(), attachments };
+                event.to_bytes().into()
+            })),
+        ) {
+            assert_memory_bound(60, &bytes, || Event::from_bytes(&Bytes::copy_from_slice(&bytes)).is_some());
+        }
+
+        #[test]
+        fn damaged_events_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+            let _ = Event::from_bytes(&bytes.into());
+        }
+    }
+}

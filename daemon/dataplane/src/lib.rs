@@ -1,0 +1,22 @@
+//! The data plane: shards, the hub that routes emits to them, linked servers, and the relay to
+//! other nodes. `daemon/src/lib.rs` lists all layers.
+
+pub mod admin_events;
+pub mod cursor;
+pub mod event;
+pub mod handler;
+pub mod hub;
+pub mod ids;
+pub mod limits;
+pub mod link;
+pub mod linked_servers;
+pub mod peers;
+pub mod recovery;
+pub mod relay;
+pub mod room_index;
+pub mod shard;
+pub mod transport;
+
+// Lower layers, imported under the paths that the daemon uses for them.
+use tidings_common::{clock, histogram, locks, random, rejection_log, reloadable, utf8};
+use tidings_protocol as protocol;

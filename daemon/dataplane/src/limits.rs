@@ -1,0 +1,406 @@
+//! Rate limits on events, handshakes and logins, and the limit on subscriptions. They apply to the
+//! whole node and, through `sync`, to the whole cluster.
+//!
+//! [`Limits`] is a cheap handle for any thread. A check locks one stripe of one table for well
+//! under a microsecond, never across an await, and never touches the disk. [`Limits::take_changes`]
+//! returns changed windows for write-behind, and [`Limits::restore`] loads them. Subscriptions are
+//! not persisted, because they end with their sockets.
+
+mod subscriptions;
+mod sync;
+mod table;
+pub mod window;
+
+use crate::rejection_log::{Cause, log_rejection};
+use crate::reloadable::Reloadable;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+pub use subscriptions::SubscriptionLimitError;
+use subscriptions::Subscriptions;
+pub use sync::{CountUpdate, SYNC_INTERVAL};
+use table::{AnyTable, Key, Table};
+use tidings_storage::{CounterRow, Store, StoreError};
+use tokio::sync::Notify;
+use window::{HitResult, SlidingWindow};
+
+/// Maximum length of a user name. Longer login names get no window of their own.
+const MAX_LOGIN_NAME_BYTES: usize = 512;
+
+/// The configured limits. A window is one minute; 0 disables a limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LimitRules {
+    /// Events per window from all sockets of one user.
+    pub events_per_user: u32,
+    /// Engine.IO handshakes per window from one address.
+    pub connections_per_ip: u32,
+    /// Distinct rooms that one user's sockets may subscribe to.
+    pub subscriptions_per_user: u32,
+    /// Login attempts per window from one address.
+    pub logins_per_ip: u32,
+    /// Login attempts per window for one user name.
+    pub logins_per_user: u32,
+    /// Rejected events per window that count as abuse, as a multiple of `events_per_user`.
+    pub abuse_windows: u32,
+}
+
+/// A rate limit was reached; holds the time until a retry can succeed. The attempt was not counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("rate limit reached, try again in {} s", self.seconds())]
+pub struct RetryAfter(pub Duration);
+
+/// A user exceeded the event rate limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{retry_after}")]
+pub struct EventLimitError {
+    /// Time until the user may send again.
+    pub retry_after: RetryAfter,
+    /// Whether the user has reached the abuse threshold, so that the socket must be disconnected.
+    pub is_abuse: bool,
+}
+
+tidings_common::named! {
+    /// The kinds of limit, as metrics label them.
+    pub enum LimitKind {
+        /// Events per user.
+        Events = "events_per_minute_per_user",
+        /// Handshakes per address.
+        Handshakes = "connections_per_minute_per_ip",
+        /// Subscriptions per user.
+        Subscriptions = "subscriptions_per_user",
+        /// Logins per address.
+        LoginsOfIp = "logins_per_minute_per_ip",
+        /// Logins per user name.
+        LoginsOfUser = "logins_per_minute_per_user",
+        /// Connections per node.
+        Connections = "connections",
+    }
+
+    /// Returns the limit's key in the `[limits]` table.
+    key
+}
+
+/// The rate limiter of a node. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Limits(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    rules: Reloadable<LimitRules>,
+    events: Table<Box<str>>,
+    /// Counts rejected events, to distinguish abuse from a merely busy client.
+    rejected_events: Table<Box<str>>,
+    handshakes: Table<IpPrefix>,
+    login_nets: Table<IpPrefix>,
+    login_names: Table<Box<str>>,
+    subscriptions: Subscriptions,
+    /// Whether counts are synced with peers.
+    is_clustered: AtomicBool,
+    /// Notified when there are changes to sync.
+    unsynced: Arc<Notify>,
+    /// The last tick in which subscription counts were refreshed.
+    last_refresh_tick: AtomicU64,
+    /// Number of rejections, indexed like [`LimitKind::ALL`].
+    rejections: [AtomicU64; LimitKind::ALL.len()],
+}
+
+/// The unit of per-address limits: an IPv4 address, or an IPv6 /64, which is what one household or
+/// machine is assigned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum IpPrefix {
+    /// A full IPv4 address.
+    V4([u8; 4]),
+    /// The /64 prefix of an IPv6 address.
+    V6([u8; 8]),
+}
+
+impl Limits {
+    /// Creates a limiter with all counts at zero.
+    pub fn new(rules: LimitRules) -> Self {
+        let unsynced = Arc::new(Notify::new());
+        Self(Arc::new(Inner {
+            rules: Reloadable::new(rules),
+            events: Table::new(b'e', &unsynced),
+            rejected_events: Table::new(b'r', &unsynced),
+            handshakes: Table::new(b'h', &unsynced),
+            login_nets: Table::new(b'i', &unsynced),
+            login_names: Table::new(b'u', &unsynced),
+            subscriptions: Subscriptions::new(&unsynced),
+            is_clustered: AtomicBool::new(false),
+            unsynced,
+            last_refresh_tick: AtomicU64::new(0),
+            rejections: Default::default(),
+        }))
+    }
+
+    /// Replaces the limits, keeping the current counts.
+    pub fn replace_rules(&self, rules: LimitRules) {
+        self.0.rules.replace(rules);
+        self.0.enable_subscription_sync();
+    }
+
+    /// Returns the current limits.
+    pub fn rules(&self) -> LimitRules {
+        **self.0.rules.load()
+    }
+
+    /// Returns the number of rejections by `limit` on this node.
+    pub fn rejection_count(&self, limit: LimitKind) -> u64 {
+        self.0.rejections[limit as usize].load(Relaxed)
+    }
+
+    /// Counts a rejection by `limit`.
+    pub fn record_rejection(&self, limit: LimitKind) {
+        self.0.rejections[limit as usize].fetch_add(1, Relaxed);
+    }
+
+    /// Counts one event of `user`.
+    pub fn check_event(&self, user: &str, now_ms: u64) -> Result<(), EventLimitError> {
+        let inner = &*self.0;
+        let rules = **inner.rules.load();
+        let limit = rules.events_per_user;
+        hit(&inner.events, user, now_ms, limit).map_err(|retry_after| {
+            self.record_rejection(LimitKind::Events);
+            log_rejection(Cause::EventRate, || user.to_owned());
+            let threshold = limit.saturating_mul(rules.abuse_windows);
+            EventLimitError {
+                retry_after,
+                is_abuse: inner.is_abuse(user, now_ms, threshold),
+            }
+        })
+    }
+
+    /// Counts one Engine.IO handshake from `ip`.
+    pub fn check_handshake(&self, ip: IpAddr, now_ms: u64) -> Result<(), RetryAfter> {
+        let limit = self.0.rules.load().connections_per_ip;
+        let passed = hit(&self.0.handshakes, &IpPrefix::from(ip), now_ms, limit);
+        passed.inspect_err(|_| self.record_rejection(LimitKind::Handshakes))
+    }
+
+    /// Refunds a handshake that turned out to be a recovery, which is exempt.
+    pub fn refund_handshake(&self, ip: IpAddr, now_ms: u64) {
+        self.0.handshakes.update(&IpPrefix::from(ip), |window, _| {
+            (window.refund(now_ms), true)
+        });
+    }
+
+    /// Counts one attempt to log in as `name` from `ip`, regardless of its outcome.
+    pub fn check_login(&self, ip: IpAddr, name: &str, now_ms: u64) -> Result<(), RetryAfter> {
+        let inner = &*self.0;
+        let rules = **inner.rules.load();
+        let passed = hit(
+            &inner.login_nets,
+            &IpPrefix::from(ip),
+            now_ms,
+            rules.logins_per_ip,
+        );
+        passed.inspect_err(|_| {
+            self.record_rejection(LimitKind::LoginsOfIp);
+            log_rejection(Cause::LoginRatePerIp, || ip.to_string());
+        })?;
+        if name.len() > MAX_LOGIN_NAME_BYTES {
+            return Ok(());
+        }
+        hit(&inner.login_names, name, now_ms, rules.logins_per_user).inspect_err(|_| {
+            self.record_rejection(LimitKind::LoginsOfUser);
+            // Do not log the name: people mistype their password into that field.
+            log_rejection(Cause::LoginRatePerUser, || format!("from {ip}"));
+        })
+    }
+
+    /// Refunds a login attempt whose password could not be checked.
+    pub fn refund_login(&self, ip: IpAddr, name: &str, now_ms: u64) {
+        let refund = |window: &mut SlidingWindow, _: &[_]| (window.refund(now_ms), true);
+        self.0.login_nets.update(&IpPrefix::from(ip), refund);
+        if name.len() <= MAX_LOGIN_NAME_BYTES {
+            self.0.login_names.update(name, refund);
+        }
+    }
+
+    /// Counts one more of `user`'s sockets in `room`, and returns whether the room is new for the
+    /// user. Each success must be paired with one [`Self::unsubscribe`].
+    pub fn subscribe(
+        &self,
+        user: &str,
+        room: &str,
+        now_ms: u64,
+    ) -> Result<bool, SubscriptionLimitError> {
+        let limit = self.0.rules.load().subscriptions_per_user;
+        let added = self.0.subscriptions.add(user, room, limit, now_ms);
+        added.inspect_err(|_| {
+            self.record_rejection(LimitKind::Subscriptions);
+            log_rejection(Cause::SubscriptionLimit, || user.to_owned());
+        })
+    }
+
+    /// Counts one of `user`'s sockets out of `room`.
+    pub fn unsubscribe(&self, user: &str, room: &str) {
+        self.0.subscriptions.remove(user, room);
+    }
+
+    /// Returns the number of distinct rooms that `user` subscribes to on this node.
+    pub fn subscriptions(&self, user: &str) -> usize {
+        self.0.subscriptions.count(user)
+    }
+
+    /// Persists the changed windows and returns their number. Call at least once a second, and on
+    /// drain. The next call retries a failed write.
+    pub async fn save(&self, store: &Store, now_ms: u64) -> Result<usize, StoreError> {
+        let rows = self.take_changes(now_ms);
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        store
+            .save_counters(rows.clone())
+            .await
+            .inspect_err(|_| self.requeue_changes(&rows))?;
+        Ok(rows.len())
+    }
+
+    /// Loads the windows that a previous run persisted, and returns their number. Call before the
+    /// first hit.
+    pub async fn load(&self, store: &Store, now_ms: u64) -> Result<usize, StoreError> {
+        Ok(self.restore(&store.counters().await?, now_ms))
+    }
+
+    /// Returns the windows that changed since the last call; persist them at least once a second
+    /// and on drain. Also sweeps one stripe, so that every idle key is gone after a few calls.
+    pub fn take_changes(&self, now_ms: u64) -> Vec<CounterRow> {
+        let mut rows = Vec::new();
+        for table in self.0.tables() {
+            table.take_changes(now_ms, &mut rows);
+        }
+        rows
+    }
+
+    /// Marks rows as changed again after a failed write, for the next [`Self::take_changes`].
+    pub fn requeue_changes(&self, rows: &[CounterRow]) {
+        for (key, ..) in rows {
+            self.0
+                .with_table(key, |table, name| table.mark_changed(name));
+        }
+    }
+
+    /// Restores persisted windows and returns their number. Skips rows in an unknown format, which
+    /// at worst makes one window too generous.
+    pub fn restore(&self, rows: &[(Vec<u8>, Vec<u8>)], now_ms: u64) -> usize {
+        let restored = rows.iter().filter(|(key, value)| {
+            let Some(mut window) = SlidingWindow::from_bytes(value) else {
+                return false;
+            };
+            !window.is_idle(now_ms)
+                && self
+                    .0
+                    .with_table(key, |table, name| table.insert_stored(name, &window))
+        });
+        restored.count()
+    }
+}
+
+impl Inner {
+    fn is_abuse(&self, user: &str, now_ms: u64, threshold: u32) -> bool {
+        threshold > 0
+            && self.rejected_events.update(user, |window, others| {
+                match window.hit_with_remote(others, now_ms, threshold) {
+                    HitResult::Allowed { remaining } => (remaining == 0, true),
+                    HitResult::Rejected { .. } => (true, false),
+                }
+            })
+    }
+
+    /// Calls `act` with the table that a stored key belongs to, and the key without its kind byte.
+    fn with_table(&self, key: &[u8], act: impl FnOnce(&dyn AnyTable, &[u8]) -> bool) -> bool {
+        let Some((&kind, name)) = key.split_first() else {
+            return false;
+        };
+        let tables = self.tables().into_iter();
+        let mut of_kind = tables.filter(|table| table.kind() == kind);
+        of_kind.next().is_some_and(|table| act(table, name))
+    }
+
+    fn tables(&self) -> [&dyn AnyTable; 5] {
+        [
+            &self.events,
+            &self.rejected_events,
+            &self.handshakes,
+            &self.login_nets,
+            &self.login_names,
+        ]
+    }
+}
+
+impl RetryAfter {
+    /// Returns the value for a `Retry-After` header: seconds, rounded up, at least 1.
+    pub fn seconds(&self) -> u64 {
+        (self.0.as_millis().div_ceil(1_000) as u64).max(1)
+    }
+}
+
+impl From<IpAddr> for IpPrefix {
+    fn from(ip: IpAddr) -> Self {
+        match ip.to_canonical() {
+            IpAddr::V4(ip) => Self::V4(ip.octets()),
+            IpAddr::V6(ip) => {
+                let [a, b, c, d, e, f, g, h, ..] = ip.octets();
+                Self::V6([a, b, c, d, e, f, g, h])
+            }
+        }
+    }
+}
+
+impl Key for IpPrefix {
+    type Borrowed = Self;
+
+    fn from_borrowed(borrowed: &Self) -> Self {
+        *borrowed
+    }
+
+    fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::V4(octets) => octets,
+            Self::V6(octets) => octets,
+        }
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let v4 = || bytes.try_into().map(Self::V4);
+        v4().or_else(|_| bytes.try_into().map(Self::V6)).ok()
+    }
+}
+
+impl Key for Box<str> {
+    type Borrowed = str;
+
+    fn from_borrowed(borrowed: &str) -> Self {
+        borrowed.into()
+    }
+
+    fn as_bytes(&self) -> &[u8] {
+        str::as_bytes(self)
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        std::str::from_utf8(bytes).ok().map(Into::into)
+    }
+}
+
+fn hit<K: Key>(
+    table: &Table<K>,
+    key: &K::Borrowed,
+    now_ms: u64,
+    limit: u32,
+) -> Result<(), RetryAfter> {
+    if limit == 0 {
+        return Ok(());
+    }
+    table.update(key, |window, others| {
+        match window.hit_with_remote(others, now_ms, limit) {
+            HitResult::Allowed { .. } => (Ok(()), true),
+            HitResult::Rejected { retry_after } => (Err(RetryAfter(retry_after)), false),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,378 @@
+//! The link: a WebSocket between this node and a linked server. It carries client traffic to the
+//! server and the server's requests back. `docs/link.md` describes the protocol.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `wire` | PURE: the MessagePack encoding |
+//! | `commands` | executes a server's requests in order |
+
+mod commands;
+mod wire;
+
+use std::{
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{
+    SinkExt, StreamExt,
+    future::Either,
+    stream::{FuturesUnordered, SplitStream},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    time::{MissedTickBehavior, timeout},
+};
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{
+        self, Message,
+        protocol::{CloseFrame, Role, WebSocketConfig, frame::coding::CloseCode},
+    },
+};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use crate::{
+    handler::BoxFuture,
+    hub::{
+        LocalNode,
+        linked_servers::{LinkThread, NonShardThread},
+    },
+    linked_servers::{LinkedServer, ServerInfo},
+    locks::lock,
+    protocol::frame::MAX_CLOSE_REASON_BYTES,
+    relay::{Relay, linked_servers::ServerMessage},
+    shard::{command::Command, state::ShardState},
+    utf8::truncate_utf8,
+};
+use commands::RequestHandler;
+pub use wire::{Hello, PublicEndpoint};
+use wire::{PROTOCOL_VERSION, Ready, ServerRequest};
+
+/// Maximum size of one WebSocket message from a server.
+const MAX_MESSAGE_BYTES: usize = 256 << 20;
+
+/// Size of the read buffer. Small, because it is zeroed before each read, which adds latency.
+const READ_BUFFER_BYTES: usize = 16 << 10;
+
+/// Time allowed for a server to send `ready`. Also bounds sending a close frame.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval between WebSocket pings to a server.
+const PING_INTERVAL: Duration = Duration::from_millis(2500);
+
+/// Silence after which a server counts as hung or gone.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Size at which a batch of outbound messages is sent.
+const MAX_BATCH_BYTES: usize = 256 << 10;
+
+/// The reason why a link ended.
+#[derive(Debug, thiserror::Error)]
+enum CloseReason {
+    #[error("the backend left")]
+    ServerLeft,
+    #[error("the connection ended")]
+    Closed,
+    #[error("the server sent nothing for {} s", IDLE_TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("{0}")]
+    ProtocolError(String),
+    #[error("the API key no longer allows linking")]
+    KeyRevoked,
+    #[error("this node is shutting down")]
+    Draining,
+}
+
+impl CloseReason {
+    /// Returns the close frame for the server, or `None` if the connection is already gone.
+    fn close_frame(&self) -> Option<CloseFrame> {
+        let code = match self {
+            Self::Closed => return None,
+            Self::ServerLeft => CloseCode::Normal,
+            Self::TimedOut | Self::Draining => CloseCode::Again,
+            Self::ProtocolError(_) => CloseCode::Protocol,
+            Self::KeyRevoked => CloseCode::Policy,
+        };
+        Some(CloseFrame {
+            code,
+            reason: truncate_utf8(&self.to_string(), MAX_CLOSE_REASON_BYTES).into(),
+        })
+    }
+}
+
+/// An accepted link that is ready to be served.
+pub struct Link {
+    /// The first message to the server.
+    pub hello: Hello,
+    /// The node whose clients the server gets.
+    pub local: Arc<LocalNode>,
+    /// Relay to the other nodes.
+    pub relay: Arc<Relay>,
+    /// Bytes that were read along with the upgrade request.
+    pub read_ahead: Bytes,
+    /// Cancelled when the node drains.
+    pub draining: CancellationToken,
+    /// Completes when the server's API key is no longer valid.
+    pub revoked: AbortOnDropHandle<()>,
+}
+
+impl Link {
+    /// Serves the link on a shard's thread, so that traffic with that shard's clients wakes no
+    /// other thread.
+    pub fn serve_on_shard(self, stream: std::net::TcpStream) -> BoxFuture<()> {
+        let shards = self.local.shards.clone();
+        let nth = self.local.linked_servers.linked().len() % shards.len();
+        let load = shards[nth].metrics.clone();
+        let serve = move |state: &mut ShardState| {
+            let Some(shard) = state.state_cell() else {
+                return;
+            };
+            tokio::task::spawn_local(async move {
+                if let Ok(stream) = TcpStream::from_std(stream) {
+                    load.links.fetch_add(1, Relaxed);
+                    self.serve_on(stream, shard).await;
+                    load.links.fetch_sub(1, Relaxed);
+                }
+            });
+        };
+        Box::pin(async move {
+            let _ = shards[nth].mailbox.send(Command::run(serve)).await;
+        })
+    }
+
+    /// Serves the link on the current task until it closes.
+    pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(self, stream: S) {
+        self.serve_on(stream, NonShardThread).await;
+    }
+
+    async fn serve_on<S: AsyncRead + AsyncWrite + Unpin>(
+        self,
+        stream: S,
+        link_thread: impl LinkThread,
+    ) {
+        let Self {
+            hello,
+            local,
+            relay,
+            read_ahead,
+            draining,
+            revoked,
+        } = self;
+        let config = WebSocketConfig::default()
+            .read_buffer_size(READ_BUFFER_BYTES)
+            .max_message_size(Some(MAX_MESSAGE_BYTES))
+            .max_frame_size(Some(MAX_MESSAGE_BYTES));
+        let (read_ahead, role) = (read_ahead.into(), Role::Server);
+        let socket =
+            WebSocketStream::from_partially_read(stream, read_ahead, role, Some(config)).await;
+        let (mut out, mut incoming) = socket.split();
+        // Do this first: clients may connect as soon as the server knows that it is linked.
+        local.hub.yield_namespaces(&local).await;
+        let handshake = async {
+            out.send(Message::Binary(wire::hello(&hello)))
+                .await
+                .map_err(|_| CloseReason::Closed)?;
+            read_ready(&mut incoming).await
+        };
+        let handshake = timeout(HANDSHAKE_TIMEOUT, handshake)
+            .await
+            .unwrap_or(Err(CloseReason::TimedOut));
+        let (ready, rest) = match handshake {
+            Ok(handshake) => handshake,
+            Err(reason) => {
+                tracing::warn!(why = %reason, "link handshake failed");
+                let _ = timeout(
+                    HANDSHAKE_TIMEOUT,
+                    out.send(Message::Close(reason.close_frame())),
+                )
+                .await;
+                return;
+            }
+        };
+        tracing::info!(
+            backend = &*ready.name,
+            id = &*ready.id,
+            "linked server connected"
+        );
+        let accepts_clients = ready.accepts_clients;
+        let server = local.linked_servers.register(server_info(ready));
+        if accepts_clients {
+            local.linked_servers.mark_accepting(&server);
+        }
+        let last_received_at = Arc::new(Mutex::new(Instant::now()));
+        // A separate task, so that these conditions are not polled for every message.
+        let watchdog = AbortOnDropHandle::new(tokio::spawn(watch_for_close(
+            last_received_at.clone(),
+            revoked,
+            draining,
+        )));
+        let writing = async {
+            let mut pings = tokio::time::interval(PING_INTERVAL);
+            pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                // Both are cancel-safe.
+                let sent = tokio::select! {
+                    messages = server.next_batch() => {
+                        let mut sent = Ok(());
+                        for message in wire::outbound_messages(&messages, MAX_BATCH_BYTES) {
+                            sent = sent.and(out.send(Message::Binary(message)).await);
+                        }
+                        sent
+                    }
+                    _ = pings.tick() => out.send(Message::Ping(Default::default())).await,
+                };
+                if sent.is_err() {
+                    return CloseReason::Closed;
+                }
+            }
+        };
+        let reading = async {
+            let mut handler =
+                RequestHandler::new(local.clone(), relay.clone(), server.clone(), link_thread);
+            if handler.execute(rest).await.is_break() {
+                return CloseReason::ServerLeft;
+            }
+            loop {
+                let Some(Ok(message)) = incoming.next().await else {
+                    return CloseReason::Closed;
+                };
+                *lock(&last_received_at) = Instant::now();
+                let Message::Binary(bytes) = message else {
+                    continue;
+                };
+                match wire::read(&bytes) {
+                    Ok(requests) => {
+                        if handler.execute(requests).await.is_break() {
+                            return CloseReason::ServerLeft;
+                        }
+                    }
+                    Err(error) => {
+                        return CloseReason::ProtocolError(format!("not understood: {error}"));
+                    }
+                }
+            }
+        };
+        // `FuturesUnordered` polls each half only when it is woken; every read attempt zeroes a
+        // buffer.
+        let mut both = FuturesUnordered::from_iter([Either::Left(writing), Either::Right(reading)]);
+        let reason = tokio::select! {
+            Some(reason) = both.next() => reason,
+            reason = watchdog => reason.unwrap_or(CloseReason::Closed),
+        };
+        drop(both);
+        unregister(&local, &relay, &server, &reason);
+        if let Some(frame) = reason.close_frame() {
+            let _ = timeout(HANDSHAKE_TIMEOUT, out.send(Message::Close(Some(frame)))).await;
+        }
+    }
+}
+
+/// Waits until the server has been silent for `IDLE_TIMEOUT`, its key is revoked, or the node
+/// drains.
+async fn watch_for_close(
+    last_received_at: Arc<Mutex<Instant>>,
+    revoked: AbortOnDropHandle<()>,
+    draining: CancellationToken,
+) -> CloseReason {
+    let silent = async {
+        loop {
+            let since = *lock(&last_received_at);
+            match IDLE_TIMEOUT.checked_sub(since.elapsed()) {
+                Some(left) if !left.is_zero() => tokio::time::sleep(left).await,
+                _ => return,
+            }
+        }
+    };
+    tokio::select! {
+        () = silent => CloseReason::TimedOut,
+        _ = revoked => CloseReason::KeyRevoked,
+        () = draining.cancelled() => CloseReason::Draining,
+    }
+}
+
+/// Reads the server's `ready` message, and returns it with any further requests in the same batch.
+async fn read_ready<S: AsyncRead + AsyncWrite + Unpin>(
+    incoming: &mut SplitStream<WebSocketStream<S>>,
+) -> Result<(Ready, Vec<ServerRequest>), CloseReason> {
+    loop {
+        let message = incoming.next().await.ok_or(CloseReason::Closed)?;
+        let bytes = match message {
+            Ok(Message::Binary(bytes)) => bytes,
+            Ok(_) => continue,
+            Err(tungstenite::Error::Capacity(error)) => {
+                return Err(CloseReason::ProtocolError(error.to_string()));
+            }
+            Err(_) => return Err(CloseReason::Closed),
+        };
+        let requests =
+            wire::read(&bytes).map_err(|error| CloseReason::ProtocolError(error.to_string()))?;
+        let mut requests = requests.into_iter();
+        return match requests.next() {
+            Some(ServerRequest::Ready(ready))
+                if !(1..=PROTOCOL_VERSION).contains(&ready.protocol) =>
+            {
+                let protocol = ready.protocol;
+                let detail =
+                    format!("protocol {protocol} is not spoken here, only 1 to {PROTOCOL_VERSION}");
+                Err(CloseReason::ProtocolError(detail))
+            }
+            Some(ServerRequest::Ready(ready)) if !ready.id.is_empty() && ready.id.len() <= 64 => {
+                let name = ready.name.chars().take(80).collect();
+                Ok((Ready { name, ..ready }, requests.collect()))
+            }
+            _ => Err(CloseReason::ProtocolError(
+                "the first word must be ready, with an id".into(),
+            )),
+        };
+    }
+}
+
+/// Extracts the server's identity and configuration from its `ready` message.
+fn server_info(ready: Ready) -> ServerInfo {
+    let path = ready.path.map(|path| path.trim_end_matches('/').into());
+    ServerInfo {
+        id: ready.id.into(),
+        name: ready.name,
+        application: ready.application.into(),
+        path,
+        supports_failover: ready.supports_failover,
+    }
+}
+
+/// Marks a server as lost, which starts failover, and notifies the other servers.
+fn unregister(local: &LocalNode, relay: &Relay, server: &Arc<LinkedServer>, reason: &CloseReason) {
+    let info = &server.info;
+    let clients = server.clients();
+    match reason {
+        CloseReason::ServerLeft | CloseReason::Draining => {
+            tracing::info!(
+                backend = &*info.name,
+                id = &*info.id,
+                clients,
+                "linked server disconnected"
+            );
+        }
+        _ => {
+            tracing::warn!(backend = &*info.name, id = &*info.id, clients, why = %reason, "linked server lost");
+        }
+    }
+    local.linked_servers.mark_lost(server);
+    let message = ServerMessage {
+        from: info.id.to_string(),
+        to: None,
+        body: None,
+    };
+    relay.send_to_servers(local, &message);
+}
+
+/// Fails over the clients of lost servers for as long as the node runs.
+pub async fn run_failover_loop(local: Arc<LocalNode>) {
+    const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+    loop {
+        let _ = timeout(RETRY_INTERVAL, local.linked_servers.changed.notified()).await;
+        local.hub.run_failover(&local).await;
+    }
+}

@@ -1,0 +1,191 @@
+//! PURE: wire format of an emit forwarded between nodes. The receiver delivers it like a local
+//! emit, but never forwards it again.
+
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use crate::{
+    event::length_prefixed::{put, put_list, take, take_string, take_strings},
+    event::{EmitRequest, Event},
+};
+
+/// Format version, the first byte of a frame.
+const VERSION: u8 = 1;
+const FLAG_VOLATILE: u8 = 1;
+const FLAG_ACK: u8 = 2;
+
+/// An emit received from a peer.
+#[derive(Debug)]
+pub(crate) struct ForwardedEmit {
+    pub(crate) request: EmitRequest,
+    /// Present if acknowledgements are collected.
+    pub(crate) call: Option<RemoteAckRequest>,
+    /// Earlier recoverable events that must be delivered first.
+    pub(crate) after: Vec<Dependency>,
+}
+
+/// A recoverable event that must reach clients before a forwarded emit. The event itself arrives
+/// separately, from its slot's owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Dependency {
+    /// The room's log key.
+    pub(crate) room: Bytes,
+    /// The event's sequence number in the room's slot.
+    pub(crate) seq: u64,
+}
+
+/// Asks a peer to collect the acknowledgements of a forwarded emit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RemoteAckRequest {
+    /// Identifies the collection between the two nodes.
+    pub(crate) id: u64,
+    /// How long to wait for acknowledgements.
+    pub(crate) timeout: Duration,
+}
+
+/// A forwarded emit is corrupt or has an unknown version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the forwarded emit is corrupt or has an unknown version")]
+pub(crate) struct FrameDecodeError;
+
+/// Encodes an emit: version, flags, the optional ack request (id and milliseconds), then namespace,
+/// id, rooms, exclusions and event, each with a length or count (32 bits, big-endian).
+///
+/// Dependencies follow as pairs of room and sequence number, which earlier versions ignore.
+pub(crate) fn encode(
+    request: &EmitRequest,
+    id: &str,
+    call: Option<RemoteAckRequest>,
+    after: &[Dependency],
+) -> Vec<u8> {
+    /// Capacity reserved for the fields before the event.
+    const TYPICAL_HEADER_BYTES: usize = 128;
+    let event_len = request.event.stored_len();
+    let mut bytes = Vec::with_capacity(TYPICAL_HEADER_BYTES + event_len);
+    bytes.put_u8(VERSION);
+    let flags = if request.volatile { FLAG_VOLATILE } else { 0 };
+    bytes.put_u8(flags | if call.is_some() { FLAG_ACK } else { 0 });
+    if let Some(call) = call {
+        bytes.put_u64(call.id);
+        bytes.put_u64(call.timeout.as_millis() as u64);
+    }
+    put(&mut bytes, request.namespace.as_bytes());
+    put(&mut bytes, id.as_bytes());
+    for list in [&request.rooms, &request.except] {
+        put_list(&mut bytes, list.iter().map(String::as_bytes));
+    }
+    bytes.put_u32(event_len as u32);
+    request.event.write_to(&mut bytes);
+    for dependency in after {
+        put(&mut bytes, &dependency.room);
+        bytes.put_u64(dependency.seq);
+    }
+    bytes
+}
+
+/// Decodes the output of [`encode`].
+pub(crate) fn decode(mut bytes: Bytes) -> Result<ForwardedEmit, FrameDecodeError> {
+    read(&mut bytes).ok_or(FrameDecodeError)
+}
+
+fn read(rest: &mut Bytes) -> Option<ForwardedEmit> {
+    if rest.try_get_u8() != Ok(VERSION) {
+        return None;
+    }
+    let flags = rest.try_get_u8().ok()?;
+    let call = match flags & FLAG_ACK {
+        0 => None,
+        _ => Some(RemoteAckRequest {
+            id: rest.try_get_u64().ok()?,
+            timeout: Duration::from_millis(rest.try_get_u64().ok()?),
+        }),
+    };
+    let request = EmitRequest {
+        namespace: take_string(rest)?,
+        id: Some(take_string(rest)?),
+        rooms: take_strings(rest)?,
+        except: take_strings(rest)?,
+        event: Event::from_bytes(&take(rest)?)?,
+        volatile: flags & FLAG_VOLATILE != 0,
+        local: true,
+    };
+    let mut after = Vec::new();
+    while rest.has_remaining() {
+        let room = take(rest)?;
+        let seq = rest.try_get_u64().ok()?;
+        after.push(Dependency { room, seq });
+    }
+    Some(ForwardedEmit {
+        request,
+        call,
+        after,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{
+        collection::vec,
+        prelude::{Strategy, any, prop_assert_eq, proptest},
+    };
+    use tidings_test_support::{assert_memory_bound, mutated};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn emit_round_trips(
+            rooms in vec(".{0,9}", 0..4),
+            except in vec(".{0,9}", 0..3),
+            attachment in vec(any::<u8>(), 0..20),
+            volatile: bool,
+            call in proptest::option::of((any::<u64>(), 0..100_000_u64)),
+            after in vec((vec(any::<u8>(), 0..9), any::<u64>()), 0..3),
+        ) {
+            let request = EmitRequest {
+                namespace: "/".into(),
+                rooms,
+                except,
+                event: Event { name: "e".into(), args: Vec::new(), attachments: vec![attachment.into()] },
+                volatile,
+                id: Some("i 1".into()),
+                local: true,
+            };
+            let call = call.map(|(id, ms)| RemoteAckRequest { id, timeout: Duration::from_millis(ms) });
+            let after = after.into_iter().map(|(room, seq)| Dependency { room: room.into(), seq });
+            let after: Vec<Dependency> = after.collect();
+            let bytes = encode(&request, "i 1", call, &after);
+            let back = decode(bytes.into()).unwrap();
+            prop_assert_eq!((back.call, back.after), (call, after));
+            let bytes = Bytes::from(encode(&request, "i 1", call, &[]));
+            prop_assert_eq!(format!("{:?}", back.request), format!("{request:?}"));
+            for len in 0..bytes.len() {
+                prop_assert_eq!(decode(bytes.slice(..len)).err(), Some(FrameDecodeError));
+            }
+        }
+
+        #[test]
+        fn decode_memory_is_bounded(
+            bytes in mutated(vec(".{0,3}", 0..9).prop_map(|rooms| {
+                let request = EmitRequest {
+                    namespace: "/".into(),
+                    except: rooms.clone(),
+                    rooms,
+                    event: Event { name: "e".into(), args: Vec::new(), attachments: Vec::new() },
+                    volatile: false,
+                    id: None,
+                    local: true,
+                };
+                encode(&request, "i", None, &[])
+            })),
+        ) {
+            assert_memory_bound(60, &bytes, || decode(Bytes::copy_from_slice(&bytes)).is_ok());
+        }
+
+        #[test]
+        fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..80)) {
+            let _ = decode(bytes.into());
+        }
+    }
+}

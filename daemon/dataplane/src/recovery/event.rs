@@ -1,0 +1,84 @@
+//! PURE: log format of an event, together with its excluded rooms.
+
+use bytes::Bytes;
+
+use crate::{
+    event::Event,
+    event::length_prefixed::{put_list, take_strings},
+};
+
+/// An event as stored in the log.
+#[derive(Clone, Debug)]
+pub struct LoggedEvent {
+    /// Rooms and socket ids that are excluded from delivery.
+    pub except: Vec<String>,
+    /// The event to deliver.
+    pub event: Event,
+}
+
+/// A log entry is corrupt or has an unknown version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("an event in the history is corrupt or has an unknown version")]
+pub struct EventDecodeError;
+
+impl LoggedEvent {
+    /// Encodes the exclusions as a length-prefixed list (32 bits, big-endian), followed by the
+    /// event, which starts with its version byte.
+    pub(crate) fn encode<'a>(
+        except: impl ExactSizeIterator<Item = &'a str>,
+        event: &Event,
+    ) -> Bytes {
+        let mut bytes = Vec::new();
+        put_list(&mut bytes, except.map(str::as_bytes));
+        event.write_to(&mut bytes);
+        bytes.into()
+    }
+
+    /// Decodes the output of `encode`. Attachments share the input's buffer.
+    pub fn decode(bytes: &Bytes) -> Result<Self, EventDecodeError> {
+        let mut rest = bytes.clone();
+        let except = take_strings(&mut rest).ok_or(EventDecodeError)?;
+        let event = Event::from_bytes(&rest).ok_or(EventDecodeError)?;
+        Ok(Self { except, event })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{
+        collection::vec,
+        prelude::{Strategy, any, prop_assert_eq, proptest},
+    };
+    use tidings_test_support::{assert_memory_bound, mutated};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn event_round_trips(except in vec("\\PC{0,9}", 0..4), name in "\\PC{1,9}") {
+            let event = Event { name, args: Vec::new(), attachments: vec![Bytes::from_static(b"x")] };
+            let bytes = LoggedEvent::encode(except.iter().map(String::as_str), &event);
+            let back = LoggedEvent::decode(&bytes).unwrap();
+            prop_assert_eq!(back.except, except);
+            prop_assert_eq!(format!("{:?}", back.event), format!("{event:?}"));
+            for len in 0..bytes.len() {
+                prop_assert_eq!(LoggedEvent::decode(&bytes.slice(..len)).err(), Some(EventDecodeError));
+            }
+        }
+
+        #[test]
+        fn decode_memory_is_bounded(
+            bytes in mutated(vec("[a-z]{0,3}", 0..9).prop_map(|except| {
+                let event = Event { name: "e".into(), args: Vec::new(), attachments: Vec::new() };
+                LoggedEvent::encode(except.iter().map(String::as_str), &event).into()
+            })),
+        ) {
+            assert_memory_bound(60, &bytes, || LoggedEvent::decode(&Bytes::copy_from_slice(&bytes)).is_ok());
+        }
+
+        #[test]
+        fn decode_never_panics(bytes in vec(any::<u8>(), 0..80)) {
+            let _ = LoggedEvent::decode(&bytes.into());
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! PURE: the socket state that recovery restores, apart from log positions. The cluster stores it
+//! in the socket's record as opaque bytes.
+
+use serde::{Deserialize, Serialize};
+
+/// The state needed to restore a socket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSocket {
+    /// The socket's public id, which a recovered socket keeps.
+    pub sid: String,
+    /// The socket's user; verified again on recovery.
+    pub user: String,
+    /// The login session; verified again on recovery.
+    pub session: String,
+    /// Namespace name.
+    pub namespace: String,
+    /// All of the socket's rooms. Recovery restores exactly these.
+    pub rooms: Vec<String>,
+}
+
+/// Error from decoding a `SavedSocket`.
+#[derive(Debug, thiserror::Error)]
+pub enum SavedSocketError {
+    /// The input is empty or has an unknown version.
+    #[error("unknown recovery record version; expected {VERSION}")]
+    Version,
+    /// The JSON is invalid.
+    #[error("corrupt recovery record: {0}")]
+    Damaged(#[from] serde_json::Error),
+}
+
+const VERSION: u8 = 2;
+
+impl SavedSocket {
+    /// Encodes as a version byte followed by JSON.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![VERSION];
+        // Cannot fail: keys are strings, there is no custom serializer, and writes to a `Vec`
+        // succeed.
+        serde_json::to_writer(&mut bytes, self).expect("serializing a SavedSocket cannot fail");
+        bytes
+    }
+
+    /// Decodes the output of `encode`.
+    pub fn decode(bytes: &[u8]) -> Result<Self, SavedSocketError> {
+        match bytes.split_first() {
+            Some((&VERSION, json)) => Ok(serde_json::from_slice(json)?),
+            _ => Err(SavedSocketError::Version),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{
+        collection::vec,
+        prelude::{any, prop_assert_eq, proptest},
+    };
+    use tidings_test_support::{assert_memory_bound, json};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn saved_socket_round_trips(strings in vec("\\PC{0,8}", 4), rooms in vec("\\PC{0,8}", 0..4)) {
+            let [sid, user, session, namespace] = strings.try_into().unwrap();
+            let saved = SavedSocket { sid, user, session, namespace, rooms };
+            prop_assert_eq!(SavedSocket::decode(&saved.encode()).unwrap(), saved);
+        }
+
+        #[test]
+        fn decode_memory_is_bounded(
+            json in json(&["sid", "user", "session", "namespace", "rooms"]),
+        ) {
+            let bytes = [&[VERSION], json.as_bytes()].concat();
+            assert_memory_bound(40, &bytes, || SavedSocket::decode(&bytes).is_ok());
+        }
+
+        #[test]
+        fn decode_never_panics(bytes in vec(any::<u8>(), 0..40)) {
+            assert!(SavedSocket::decode(&bytes).is_err());
+            assert!(SavedSocket::decode(&[&[VERSION], &bytes[..]].concat()).is_err());
+        }
+    }
+}
+
+#[cfg(test)]
+mod golden {
+    use tidings_test_support::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        Samples::load("node", "recovery-record").assert_round_trip::<SavedSocket>();
+    }
+}

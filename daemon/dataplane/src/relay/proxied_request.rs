@@ -1,0 +1,136 @@
+//! PURE: wire format of a poll or POST proxied to the node that holds the connection, and of its
+//! response.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::rpc::encode;
+use crate::{
+    event::length_prefixed::{put, take, take_string},
+    protocol::poll_response::Rejection,
+};
+
+/// First byte of a request. RPC requests are JSON, which starts with neither tag.
+const POLL_TAG: u8 = 1;
+const POST_TAG: u8 = 2;
+
+/// First byte of a response.
+const OK_TAG: u8 = 0;
+const REJECTED_TAG: u8 = 1;
+
+/// A client's poll or POST, proxied between nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ProxiedRequest {
+    /// Engine.IO session id.
+    pub(super) sid: String,
+    /// The body of a POST; `None` for a poll.
+    pub(super) body: Option<Bytes>,
+}
+
+impl ProxiedRequest {
+    /// Encodes the request. Fields are length-prefixed, so that a truncated stream cannot pass for
+    /// a shorter request.
+    pub(super) fn encode(&self) -> Bytes {
+        let body = self.body.as_deref();
+        let len = 1 + 4 + self.sid.len() + body.map_or(0, |body| 4 + body.len());
+        let mut bytes = BytesMut::with_capacity(len);
+        bytes.put_u8(if body.is_some() { POST_TAG } else { POLL_TAG });
+        for part in [Some(self.sid.as_bytes()), body].into_iter().flatten() {
+            put(&mut bytes, part);
+        }
+        bytes.freeze()
+    }
+
+    /// Returns whether `bytes` start with a request tag, without validating the rest.
+    pub(super) fn has_tag(bytes: &[u8]) -> bool {
+        matches!(bytes.first(), Some(&(POLL_TAG | POST_TAG)))
+    }
+
+    /// Decodes a request. Returns `None` unless `bytes` are exactly one.
+    pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
+        let mut rest = bytes.clone();
+        let kind = rest.try_get_u8().ok()?;
+        let sid = take_string(&mut rest)?;
+        let body = match kind {
+            POLL_TAG => None,
+            POST_TAG => Some(take(&mut rest)?),
+            _ => return None,
+        };
+        rest.is_empty().then_some(Self { sid, body })
+    }
+}
+
+/// Encodes a rejection, or the body of a response, which is empty for a POST.
+pub(super) fn encode_response(response: Result<Bytes, Rejection>) -> Bytes {
+    let (kind, rest) = match response {
+        Ok(body) => (OK_TAG, body),
+        Err(rejection) => (REJECTED_TAG, encode(&rejection)),
+    };
+    [&[kind], &rest[..]].concat().into()
+}
+
+/// Decodes the output of `encode_response`.
+pub(super) fn decode_response(bytes: &Bytes) -> Option<Result<Bytes, Rejection>> {
+    match *bytes.first()? {
+        OK_TAG => Some(Ok(bytes.slice(1..))),
+        REJECTED_TAG => serde_json::from_slice(&bytes[1..]).ok().map(Err),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
+    use tidings_test_support::{assert_memory_bound, mutated};
+
+    use super::*;
+
+    #[test]
+    fn response_round_trips() {
+        for response in [
+            Ok(Bytes::new()),
+            Ok(Bytes::from_static(b"4hello")),
+            Err(Rejection::UnknownSid),
+            Err(Rejection::RateLimited(Duration::from_millis(1500))),
+        ] {
+            let encoded = encode_response(response.clone());
+            assert_eq!(decode_response(&encoded), Some(response));
+        }
+        assert_eq!(decode_response(&Bytes::new()), None);
+    }
+
+    proptest! {
+        #[test]
+        fn request_round_trips_and_truncation_is_detected(
+            sid in ".{0,40}",
+            body in proptest::option::of(proptest::collection::vec(any::<u8>(), 0..100)),
+            cut in 0_usize..200,
+        ) {
+            let request = ProxiedRequest { sid, body: body.map(Bytes::from) };
+            let encoded = request.encode();
+            assert!(ProxiedRequest::has_tag(&encoded));
+            prop_assert_eq!(ProxiedRequest::decode(&encoded), Some(request));
+            if cut < encoded.len() {
+                prop_assert_eq!(ProxiedRequest::decode(&encoded.slice(..cut)), None);
+            }
+        }
+
+        #[test]
+        fn decode_memory_is_bounded(
+            bytes in mutated(("[a-z]{0,9}", proptest::option::of("[a-z]{0,9}")).prop_map(
+                |(sid, body)| ProxiedRequest { sid, body: body.map(Bytes::from) }.encode().into())),
+            json in tidings_test_support::json(&["RateLimited", "secs", "nanos"]),
+        ) {
+            let response = Bytes::from([&[REJECTED_TAG], json.as_bytes()].concat());
+            assert_memory_bound(10, &bytes, || ProxiedRequest::decode(&Bytes::copy_from_slice(&bytes)).is_some());
+            assert_memory_bound(10, &response, || decode_response(&response).is_some());
+        }
+
+        #[test]
+        fn never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+            let bytes = Bytes::from(bytes);
+            let _ = (ProxiedRequest::decode(&bytes), decode_response(&bytes));
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Types for operators' queries: socket details, selectors and actions.
+
+use std::{collections::HashMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{handler::Handshake, protocol::reason::Transport};
+
+/// Ended session ids, each with its new user, if any. An application can reassign a session to
+/// another user.
+pub type EndedSessionOwners = HashMap<String, Option<String>>;
+
+/// Details of a socket, as returned to operators.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SocketInfo {
+    /// Socket id.
+    pub id: Arc<str>,
+    /// Namespace name.
+    pub namespace: Arc<str>,
+    /// The authenticated user, if any.
+    pub user: Option<Arc<str>>,
+    /// Rooms that the socket is in.
+    pub rooms: Vec<Arc<str>>,
+    /// The connection's current transport.
+    pub transport: Transport,
+    /// Whether the socket was recovered.
+    pub recovered: bool,
+    /// Client address.
+    pub ip: std::net::IpAddr,
+    /// When the connection was opened, in Unix milliseconds; 0 from a node that does not report it.
+    #[serde(default)]
+    pub since_ms: u64,
+    /// Name of the node that holds the socket; empty from a node that does not report it.
+    #[serde(default)]
+    pub node: String,
+    /// Engine.IO session id. A secret, because it is enough to impersonate the client.
+    pub connection: Arc<str>,
+    /// The CONNECT payload, if the handler retains it.
+    pub auth: Option<Box<serde_json::value::RawValue>>,
+    /// The connection's handshake.
+    pub handshake: Arc<Handshake>,
+}
+
+/// Selects sockets for a query or an action.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Target {
+    /// Restricts the selection to this namespace.
+    pub namespace: Option<String>,
+    /// Selects the members of these rooms. A socket id also counts as a room.
+    pub rooms: Vec<String>,
+    /// Selects the sockets of these users.
+    pub users: Vec<String>,
+    /// Excludes the members of these rooms.
+    pub except: Vec<String>,
+    /// Selects all sockets. Without it, empty `rooms` and `users` select none.
+    pub everybody: bool,
+}
+
+impl Target {
+    /// Selects one socket.
+    pub fn socket(id: &str) -> Self {
+        Self {
+            rooms: vec![id.to_owned()],
+            ..Self::default()
+        }
+    }
+
+    /// Selects all sockets of a user.
+    pub fn user(user: &str) -> Self {
+        Self {
+            users: vec![user.to_owned()],
+            ..Self::default()
+        }
+    }
+
+    /// Selects all sockets.
+    pub fn all() -> Self {
+        Self {
+            everybody: true,
+            ..Self::default()
+        }
+    }
+}
+
+/// An operator's action on sockets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SocketAction {
+    /// Adds the sockets to rooms.
+    Join(Vec<String>),
+    /// Removes the sockets from rooms.
+    Leave(Vec<String>),
+    /// Disconnects the sockets from their namespace.
+    Disconnect {
+        /// Whether to close their connections too.
+        close: bool,
+    },
+    /// Closes the transport without a DISCONNECT packet, like a network failure.
+    CloseTransport,
+}
+
+#[cfg(test)]
+mod golden {
+    use tidings_test_support::golden::Samples;
+
+    use super::*;
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        Samples::load("cluster", "socket")
+            .assert_round_trip::<SocketInfo>()
+            .assert_covers::<Handshake>();
+    }
+}

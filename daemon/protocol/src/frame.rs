@@ -1,0 +1,232 @@
+//! An outgoing packet, encoded once and shared by all connections that send it.
+//!
+//! The buffer holds the WebSocket header followed by the payload. A WebSocket connection writes the
+//! whole buffer; a polling connection uses only the payload. Headers follow RFC 6455, section 5.2,
+//! with FIN set and no mask, as required of a server.
+
+use std::fmt;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use tidings_common::utf8::truncate_utf8;
+
+const TEXT: u8 = 0x81;
+const BINARY: u8 = 0x82;
+const CLOSE: u8 = 0x88;
+
+/// Largest payload that fits a two-byte header. Also the limit for control frames.
+const MAX_SHORT_LEN: usize = 125;
+/// Value of the second header byte when a 16-bit length follows.
+const LEN_U16_MARKER: u8 = 126;
+/// Value of the second header byte when a 64-bit length follows.
+const LEN_U64_MARKER: u8 = 127;
+
+/// An encoded Engine.IO packet: WebSocket header and payload in one shared buffer.
+///
+/// Cloning only increments a reference count. The header encodes its own length and the payload
+/// type, so a `Frame` is no larger than [`Bytes`].
+#[derive(Clone, Eq, PartialEq)]
+pub struct Frame(Bytes);
+
+impl Frame {
+    /// Encodes a text packet. `payload` must start with the packet type.
+    pub fn text(payload: &str) -> Self {
+        Self::from_parts(&[payload])
+    }
+
+    /// Encodes a binary packet, which has no type prefix on a WebSocket.
+    pub fn binary(payload: &[u8]) -> Self {
+        let mut buffer = buffer_with_header(BINARY, payload.len());
+        buffer.put_slice(payload);
+        Self(buffer.freeze())
+    }
+
+    /// Encodes a text packet by concatenating `parts`, copying each once.
+    pub fn from_parts(parts: &[&str]) -> Self {
+        let mut buffer = buffer_with_header(TEXT, parts.iter().map(|part| part.len()).sum());
+        for part in parts {
+            buffer.put_slice(part.as_bytes());
+        }
+        Self(buffer.freeze())
+    }
+
+    /// Wraps static bytes that already include the WebSocket header.
+    pub(super) const fn from_static(ws: &'static [u8]) -> Self {
+        Self(Bytes::from_static(ws))
+    }
+
+    /// Returns the complete WebSocket frame, including its header.
+    pub fn ws(&self) -> &Bytes {
+        &self.0
+    }
+
+    /// Returns the size of the WebSocket frame, which is also what it counts towards an outbox's
+    /// limit.
+    pub fn ws_len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the packet without the WebSocket header.
+    pub fn payload(&self) -> &[u8] {
+        &self.0[self.header_len()..]
+    }
+
+    /// Returns whether the payload is a binary attachment rather than text.
+    pub fn is_binary(&self) -> bool {
+        self.0[0] == BINARY
+    }
+
+    /// Same as [`Frame::ws_len`]; never zero.
+    #[allow(clippy::len_without_is_empty, reason = "a frame has at least its head")]
+    pub fn len(&self) -> usize {
+        self.ws_len()
+    }
+
+    fn header_len(&self) -> usize {
+        match self.0[1] {
+            LEN_U16_MARKER => 4,
+            LEN_U64_MARKER => 10,
+            _ => 2,
+        }
+    }
+}
+
+impl fmt::Debug for Frame {
+    /// Prints sizes only, so that payloads never reach the log.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Frame")
+            .field("binary", &self.is_binary())
+            .field("payload_len", &self.payload().len())
+            .finish()
+    }
+}
+
+/// Returns the total size of `frames` on a WebSocket.
+pub fn total_ws_len(frames: &[Frame]) -> usize {
+    frames.iter().map(Frame::ws_len).sum()
+}
+
+/// Maximum length of a close reason: 125 bytes of payload, minus two for the code.
+pub const MAX_CLOSE_REASON_BYTES: usize = MAX_SHORT_LEN - size_of::<u16>();
+
+/// Encodes a WebSocket close frame. `reason` is truncated to `MAX_CLOSE_REASON_BYTES` at a
+/// character boundary.
+///
+/// RFC 6455 (7.4) reserves the codes 1005, 1006 and 1015, which must never be sent.
+pub fn close_frame(code: u16, reason: &str) -> Bytes {
+    let reason = truncate_utf8(reason, MAX_CLOSE_REASON_BYTES);
+    let mut buffer = buffer_with_header(CLOSE, size_of::<u16>() + reason.len());
+    buffer.put_u16(code);
+    buffer.put_slice(reason.as_bytes());
+    buffer.freeze()
+}
+
+/// Allocates a buffer that contains the frame header and has capacity for exactly `len` more bytes.
+fn buffer_with_header(opcode: u8, len: usize) -> BytesMut {
+    let (mark, extra) = match len {
+        0..=MAX_SHORT_LEN => (len as u8, 0),
+        126..=0xffff => (LEN_U16_MARKER, 2),
+        _ => (LEN_U64_MARKER, 8),
+    };
+    let mut buffer = BytesMut::with_capacity(2 + extra + len);
+    buffer.put_u8(opcode);
+    buffer.put_u8(mark);
+    buffer.put_uint(len as u64, extra);
+    buffer
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
+    use tokio_tungstenite::tungstenite::protocol::frame::coding::{Control, Data, OpCode};
+
+    use super::*;
+
+    /// Parses a frame with an independent implementation of RFC 6455.
+    fn parse(ws: &[u8]) -> (OpCode, &[u8]) {
+        let mut cursor = std::io::Cursor::new(ws);
+        let (header, len) = FrameHeader::parse(&mut cursor).unwrap().unwrap();
+        let payload = &ws[cursor.position() as usize..];
+        assert!(header.is_final);
+        assert!(header.mask.is_none());
+        assert_eq!(payload.len() as u64, len);
+        (header.opcode, payload)
+    }
+
+    #[test]
+    fn encodes_small_frames() {
+        assert_eq!(Frame::text("4hello").ws()[..], *b"\x81\x064hello");
+        assert_eq!(
+            Frame::binary(&[1, 2, 3, 4]).ws()[..],
+            *b"\x82\x04\x01\x02\x03\x04"
+        );
+        assert_eq!(
+            Frame::from_parts(&["4", "", "hel", "lo"]),
+            Frame::text("4hello")
+        );
+    }
+
+    #[test]
+    fn header_length_follows_rfc_6455() {
+        for (len, head) in [(0, 2), (125, 2), (126, 4), (65_535, 4), (65_536, 10)] {
+            let payload = vec![7; len];
+            let frame = Frame::binary(&payload);
+            assert_eq!(frame.ws_len(), head + len);
+            assert_eq!(frame.payload(), payload);
+            assert_eq!(
+                parse(frame.ws()),
+                (OpCode::Data(Data::Binary), &payload[..])
+            );
+        }
+    }
+
+    #[test]
+    fn clones_share_one_buffer() {
+        let frame = Frame::text("42[\"x\"]");
+        assert_eq!(frame.clone().ws().as_ptr(), frame.ws().as_ptr());
+    }
+
+    #[test]
+    fn close_reason_is_truncated_at_char_boundary() {
+        assert_eq!(close_frame(1000, "")[..], *b"\x88\x02\x03\xe8");
+        assert_eq!(
+            close_frame(1009, "too big")[..],
+            *b"\x88\x09\x03\xf1too big"
+        );
+
+        let reason = format!("{}é", "x".repeat(122));
+        let ws = close_frame(1008, &reason);
+        let (opcode, payload) = parse(&ws);
+        assert_eq!(opcode, OpCode::Control(Control::Close));
+        assert_eq!(payload[2..], *"x".repeat(122).as_bytes());
+
+        assert_eq!(close_frame(1008, &"x".repeat(500)).len(), 2 + 125);
+    }
+
+    #[test]
+    fn debug_output_hides_the_payload() {
+        let debug = format!("{:?}", Frame::text("42[\"secret\"]"));
+        assert_eq!(debug, "Frame { binary: false, payload_len: 12 }");
+    }
+
+    proptest! {
+        #[test]
+        fn text_frame_round_trips(parts in prop::collection::vec(".{0,200}", 0..8)) {
+            let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+            let frame = Frame::from_parts(&parts);
+            let joined = parts.concat();
+            prop_assert_eq!(frame.payload(), joined.as_bytes());
+            prop_assert_eq!(parse(frame.ws()), (OpCode::Data(Data::Text), joined.as_bytes()));
+            prop_assert!(!frame.is_binary());
+        }
+
+        #[test]
+        fn any_close_reason_yields_valid_frame(code: u16, reason in ".{0,200}") {
+            let ws = close_frame(code, &reason);
+            let (_, payload) = parse(&ws);
+            prop_assert!(payload.len() <= 125);
+            prop_assert_eq!(&payload[..2], code.to_be_bytes());
+            prop_assert!(reason.starts_with(std::str::from_utf8(&payload[2..]).unwrap()));
+        }
+    }
+}
