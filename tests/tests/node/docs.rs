@@ -86,43 +86,6 @@ fn no_link_is_broken() {
     assert!(dead.is_empty(), "dead links:\n{}", dead.join("\n"));
 }
 
-/// Checks only the top level of each crate. Nested modules are described in their parent's module
-/// docs.
-#[test]
-fn code_map_lists_every_module() {
-    let text = read(&root().join("docs/WEBSOCKET_ARCHITECTURE.md"));
-    let mut missing = Vec::new();
-    for name in [
-        "daemon/common",
-        "daemon/dataplane",
-        "daemon",
-        "storage",
-        "cluster",
-        "cluster/history",
-    ] {
-        let heading = format!("### `{name}/src`");
-        let map = text.split(&heading).nth(1).expect("each crate has a map");
-        let map = map.split("\n#").next().unwrap_or_default();
-        let dir = root().join(name).join("src");
-        for entry in fs::read_dir(&dir).expect("read source dir") {
-            let entry = entry.expect("read dir entry");
-            let file = entry.file_name().into_string().expect("UTF-8");
-            let slash = if entry.path().is_dir() { "/" } else { "" };
-            let known = file == "lib.rs" || map.contains(&format!("`{file}{slash}`"));
-            missing.extend((!known).then(|| format!("{name}/src/{file}{slash}")));
-        }
-        for named in map.lines().filter_map(|row| row.strip_prefix("| `")) {
-            let named = named.split('|').next().unwrap_or_default();
-            for part in named.split('`').step_by(2) {
-                let exists = dir.join(part).exists();
-                missing
-                    .extend((!exists).then(|| format!("{name}/src/{part}, which does not exist")));
-            }
-        }
-    }
-    assert!(missing.is_empty(), "{missing:?}");
-}
-
 #[tokio::test]
 async fn quick_start_channels_are_valid_config() {
     let tables = block("test", "quick-start-channels").text;

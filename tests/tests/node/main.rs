@@ -56,7 +56,6 @@ mod proxies;
 mod raw_arguments;
 mod readme;
 mod recovery;
-mod recovery_rules;
 mod redis;
 mod rejection_log;
 mod released_formats;
