@@ -16,7 +16,7 @@ services:
       TIDINGS_API_KEY: ${TIDINGS_API_KEY:?set it in .env to the output of openssl rand -hex 32}
       # The service's name resolves to all of its containers.
       TIDINGS_CLUSTER__SEEDS: tidings:7946
-      # The fewest nodes that you will run.
+      # Minimum number of nodes that you will run.
       TIDINGS_CLUSTER__SIZE: ${CLUSTER_SIZE:-3}
       TIDINGS_LISTEN__PRIVATE: 0.0.0.0:8081
       TIDINGS_LISTEN__INSECURE_PRIVATE: "true"

@@ -1,5 +1,5 @@
-# Alerts for Tidings. In prometheus.yml: rule_files: [tidings.rules.yml], and a scrape of the private
-# listener's /metrics under the job name `tidings`. If orders go to brokers: a scrape of tidings-trader, too.
+# Alert rules for Tidings. In prometheus.yml, add `rule_files: [tidings.rules.yml]` and scrape /metrics on
+# the private listener under the job name `tidings`. If you run tidings-trader, scrape it too.
 groups:
   - name: tidings
     rules:
@@ -8,28 +8,28 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} is not scraped"
-          action: "See whether it runs (systemctl status tidings) and what its log says last."
+          summary: "{{ $labels.instance }} cannot be scraped"
+          action: "Check that the node is running (systemctl status tidings) and read the end of its log."
       - alert: TidingsStorageDegraded
         expr: tidings_storage_health < 2
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Storage of {{ $labels.instance }} is not well"
-          action: "GET /api/health/detailed says why: make room on the disk, or see why it hangs. The node ends by itself if a restart helps."
+          summary: "Storage on {{ $labels.instance }} is unhealthy"
+          action: "GET /api/health/detailed gives the cause. Free disk space, or find out why the disk hangs. The node exits on its own if a restart would help."
       - alert: TidingsStartsAgain
         expr: resets(tidings_uptime_seconds[15m]) > 2
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has started {{ $value }} times within 15 minutes"
-          action: "Its log says why it ended. If storage fails at each start: docs/trouble.md, A damaged store."
+          summary: "{{ $labels.instance }} restarted {{ $value }} times within 15 minutes"
+          action: "Check the log for the cause of the exits. If storage fails on every start, see docs/trouble.md, A damaged store."
       - alert: TidingsDiskNearlyFull
         expr: tidings_storage_free_bytes < 512 * 1024 * 1024
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free; writes stop at 64 MiB"
-          action: "Make room."
+          action: "Free disk space."
       - alert: TidingsClientsRefused
         expr: |
           sum by (instance) (rate(tidings_connects_total{outcome!="accepted"}[5m]))
@@ -38,30 +38,30 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "More than a fifth of the clients that come to {{ $labels.instance }} are not let in"
-          action: "Look at the outcomes: refused are sessions that are not valid, put_off are limits and storage."
+          summary: "More than 20 % of connection attempts to {{ $labels.instance }} are rejected"
+          action: "Check the outcome label of tidings_connects_total: refused means invalid sessions; put_off means limits or storage problems."
       - alert: TidingsSlowReaders
         expr: sum by (instance) (rate(tidings_slow_readers_total[5m])) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} closes slow readers"
-          action: "Emit less to each client, conflate more, or see whether the network to them is full."
+          summary: "{{ $labels.instance }} is disconnecting clients that read too slowly"
+          action: "Emit less to each client, use more conflation, or check whether the network to the clients is saturated."
       - alert: TidingsMailboxFull
         expr: tidings_mailbox_commands > 900
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} does not keep up"
-          action: "It has more to do than a core can: add nodes or cores, or emit less."
+          summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} is overloaded"
+          action: "The shard has more work than one core can handle. Add nodes or cores, or emit less."
       - alert: TidingsSlowToWrite
         expr: |
           histogram_quantile(0.99, sum by (instance, le) (rate(tidings_emit_write_seconds_bucket[5m]))) > 0.25
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "One event in a hundred takes {{ $labels.instance }} over {{ $value | humanizeDuration }} to write"
-          action: "Its shards do not keep up: look at tidings_mailbox_commands and the processor; add nodes or cores, or emit less."
+          summary: "The p99 emit-to-write latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          action: "The shards are overloaded. Check tidings_mailbox_commands and CPU usage. Add nodes or cores, or emit less."
       - alert: TidingsApiFails
         expr: |
           sum by (instance) (rate(tidings_api_requests_total{status="5xx"}[5m]))
@@ -69,14 +69,14 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "More than 5 % of the API's requests to {{ $labels.instance }} fail"
-          action: "See the log, and the storage's health."
+          summary: "More than 5 % of API requests to {{ $labels.instance }} fail"
+          action: "Check the log and the storage health."
       - alert: TidingsHandlerPanics
         expr: increase(tidings_handler_panics_total[15m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "A handler of {{ $labels.instance }} panicked"
-          action: "A defect: please report it with the log."
+          summary: "A handler on {{ $labels.instance }} panicked"
+          action: "This is a bug. Please report it and include the log."
       - alert: TidingsCertificateEnds
         expr: |
           tidings_tls_certificate_expires_seconds - time()
@@ -85,42 +85,42 @@ groups:
         for: 1h
         labels: { severity: critical }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has ended{{ end }}"
-          action: "Renew it; the node shows new files by itself. The log says why it cannot, if it cannot."
+          summary: "The certificate of {{ $labels.instance }} {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}"
+          action: "Renew the certificate. The node loads the new files automatically, and logs the reason if it cannot."
       - alert: TidingsNoCertificate
         expr: tidings_tls_certificate_expires_seconds == 0
         for: 15m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has no certificate to show: clients cannot connect over TLS"
-          action: "The CA must reach port 443 of each of acme.domains; `certificate` in detailed health says why it has given none."
+          summary: "{{ $labels.instance }} has no certificate: clients cannot connect over TLS"
+          action: "Make sure that the CA can reach port 443 of every name in acme.domains. `certificate` in GET /api/health/detailed says why none was issued."
       - alert: TidingsCertificateNotYet
         expr: tidings_tls_certificate_starts_seconds > time()
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} is not valid yet: clients refuse it"
-          action: "See whether the node's clock is right, and from when the certificate is (tidings doctor)."
+          summary: "The certificate of {{ $labels.instance }} is not valid yet: clients reject it"
+          action: "Check the node's clock and the certificate's start date (tidings doctor)."
       - alert: TidingsCertificateNotTaken
         expr: tidings_tls_files_unusable == 1
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use its renewed certificate and shows the old one"
-          action: "The log says why: chain and key must belong together, and the node's user must be able to read them."
+          summary: "{{ $labels.instance }} cannot load its renewed certificate and still serves the old one"
+          action: "Check the log. The chain and key must match, and the node's user must be able to read both."
       - alert: TidingsNoCertificateFromCa
         expr: tidings_acme_failures > 2
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has asked the CA for a certificate {{ $value }} times in vain"
-          action: "The log and `certificate` in detailed health say why. Then: tidings reload."
+          summary: "{{ $labels.instance }} failed {{ $value }} times to get a certificate from the CA"
+          action: "Find the cause in the log or in `certificate` of GET /api/health/detailed. Fix it, then run tidings reload."
       - alert: TidingsNoQuorum
         expr: tidings_health_reason{reason="no_quorum"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} is cut off from the majority of its cluster: events are not kept"
-          action: "tidings cluster status: start or replace the missing nodes, or repair the network. A restart does not help."
+          summary: "{{ $labels.instance }} cannot reach a majority of its cluster: recoverable events are not stored"
+          action: "Run tidings cluster status. Start or replace the missing nodes, or repair the network. Restarting this node does not help."
       - alert: TidingsEventsNotKept
         expr: |
           tidings_health_reason{reason="events_not_kept"} == 1
@@ -128,81 +128,81 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} cannot keep recoverable events"
-          action: "tidings cluster slots shows which nodes are away; tidings doctor checks the disk."
+          summary: "{{ $labels.instance }} cannot store recoverable events"
+          action: "Run tidings cluster slots to find unreachable nodes, and tidings doctor to check the disk."
       - alert: TidingsNotJoined
         expr: tidings_health_reason{reason="not_joined"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has not joined its cluster, and serves nobody"
-          action: "Its log and tidings doctor name the cause: seeds, network, key or MTU."
+          summary: "{{ $labels.instance }} has not joined its cluster and is not serving clients"
+          action: "Check the log and run tidings doctor to find the cause: seeds, network, cluster key or MTU."
       - alert: TidingsUnderCopied
         expr: tidings_history_under_copied_slots > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} slots of {{ $labels.instance }} have too few copies: one more loss may cost events"
-          action: "tidings cluster slots: bring the missing nodes back, or start new ones in their place."
+          summary: "{{ $value }} slots of {{ $labels.instance }} are under-replicated: another failure may lose events"
+          action: "Run tidings cluster slots. Restart or replace the missing nodes."
       - alert: TidingsHistoryCut
         expr: increase(tidings_history_cuts_total[15m]) > 0 and tidings_uptime_seconds > 900
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} began slots without anything from before: clients were told"
-          action: "All copies of these slots were lost or in doubt; see docs/cluster.md, Recoverable rooms."
+          summary: "{{ $labels.instance }} reset the history of some slots: affected clients are told that recovery failed"
+          action: "All replicas of these slots were lost or could not be trusted; see docs/cluster.md, Recoverable rooms."
       - alert: TidingsHistoryFull
         expr: tidings_recovery_bytes > 0.9 * tidings_recovery_limit_bytes
         labels: { severity: warning }
         annotations:
-          summary: "The history of {{ $labels.instance }} takes {{ $value | humanize1024 }}B, over 90 % of recovery.memory"
-          action: "Raise it: beyond it the oldest events go, and clients that come back in time are told that they missed some."
+          summary: "The event history on {{ $labels.instance }} uses {{ $value | humanize1024 }}B, over 90 % of recovery.memory"
+          action: "Raise recovery.memory. At the limit the oldest events are evicted, so recovery can fail even for clients that reconnect in time."
       - alert: TidingsNoBackend
         expr: tidings_backend_clients_waiting > 0 and tidings_backends == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} clients of {{ $labels.instance }} wait, and no Socket.IO server is linked"
-          action: "Start the application, or see in its log why it is not linked; docs/moving.md."
+          summary: "{{ $value }} clients of {{ $labels.instance }} are waiting, but no Socket.IO server is linked"
+          action: "Start the application, or check its log to see why it is not linked; see docs/moving.md."
       - alert: TidingsHookDown
         expr: tidings_hook_up == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.url }} does not answer {{ $labels.instance }}: clients are told that the application is unavailable"
-          action: "GET /api/health/detailed says why; see docs/hooks.md."
+          summary: "Hook {{ $labels.url }} is not responding to {{ $labels.instance }}: clients are told that the application is unavailable"
+          action: "GET /api/health/detailed gives the cause; see docs/hooks.md."
       - alert: TidingsPeerLost
         expr: tidings_cluster_peer_alive == 1 and (tidings_cluster_peer_linked == 0 or tidings_cluster_peer_in_step == 0)
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} and {{ $labels.peer }} are there but not in step"
-          action: "tidings cluster status on both: UDP between them may be blocked one way."
+          summary: "{{ $labels.instance }} and {{ $labels.peer }} are both alive but not in sync"
+          action: "Run tidings cluster status on both nodes. UDP between them may be blocked in one direction."
       - alert: TidingsPeerRelayed
         expr: tidings_cluster_peer_relayed == 1
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} reaches {{ $labels.peer }} only through another node"
-          action: "Allow UDP both ways between their cluster addresses: see firewalls and network policies. Losing the relay may separate them."
+          action: "Allow UDP in both directions between their cluster addresses; check firewalls and network policies. If the relaying node fails, they may be partitioned."
       - alert: TidingsPeerDrops
         expr: increase(tidings_cluster_dropped_total[5m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} drops events for peers that do not keep up"
-          action: "A peer or the network is too slow for what is emitted; see tidings_cluster_peer_waiting_bytes."
+          summary: "{{ $labels.instance }} is dropping events for slow peers"
+          action: "A peer or the network is too slow for the emit rate; see tidings_cluster_peer_waiting_bytes."
       - alert: TidingsMongoDegraded
         expr: tidings_mongodb_health == 1
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is in trouble with MongoDB: unknown sessions are put off"
-          action: "GET /api/health/detailed says why; see docs/mongodb.md, When MongoDB is in trouble."
+          summary: "MongoDB is degraded for {{ $labels.instance }}: clients with uncached sessions are told to retry"
+          action: "GET /api/health/detailed gives the cause; see docs/mongodb.md, When MongoDB is in trouble."
       - alert: TidingsChangesMissed
         expr: increase(tidings_mongodb_stream_lost_total[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} missed changes of the stream {{ $labels.stream }}"
-          action: "MongoDB's oplog is too short for how long no node read the stream: make it longer."
+          summary: "{{ $labels.instance }} missed changes on the change stream {{ $labels.stream }}"
+          action: "No node read the stream for longer than MongoDB's oplog covers. Increase the oplog size."
       - alert: TidingsBrokerFails
         expr: |
           sum by (instance) (increase(tidings_trader_broker_requests_total{outcome="failed"}[10m]))
@@ -210,19 +210,19 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "Brokers answer fewer than 95 % of the requests of {{ $labels.instance }}"
-          action: "GET /api/health/detailed of tidings-trader names the account; docs/brokers.md. No order is sent twice meanwhile."
+          summary: "More than 5 % of broker requests from {{ $labels.instance }} fail"
+          action: "GET /api/health/detailed on tidings-trader shows the affected account; see docs/brokers.md. No order is duplicated in the meantime."
       - alert: TidingsOrdersSlow
         expr: histogram_quantile(0.95, sum by (instance, le) (rate(tidings_trader_order_seconds_bucket[10m]))) > 3
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "5 % of the orders of {{ $labels.instance }} wait longer than {{ $value | humanizeDuration }} until they are sent"
-          action: "More is ordered than the broker takes: see requests_per_minute in docs/trading.md."
+          summary: "5 % of orders on {{ $labels.instance }} wait longer than {{ $value | humanizeDuration }} before they are sent"
+          action: "Orders arrive faster than the broker's rate limit allows; see requests_per_minute in docs/trading.md."
       - alert: TidingsOrdersRefused
         expr: increase(tidings_trader_orders_refused_total[1h]) > 0.05 * increase(tidings_trader_order_seconds_count[1h])
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "More than 5 % of the orders of {{ $labels.instance }} were refused within an hour"
-          action: "tidings-trader why ORDER has the broker's reason."
+          summary: "More than 5 % of orders on {{ $labels.instance }} were refused in the last hour"
+          action: "Run tidings-trader why ORDER to see the broker's reason."

@@ -17,7 +17,7 @@ fullnameOverride: ""
 replicaCount: 3
 
 cluster:
-  # The fewest nodes that you will run. 0 means 3, or the number of replicas (with autoscaling,
+  # Minimum number of nodes that you will run. 0 means 3, or the number of replicas (with autoscaling,
   # minReplicas) if that is lower. Changing it restarts the pods.
   size: 0
 
@@ -29,24 +29,24 @@ secrets:
   apiKey: ""
   # Signs session cookies, 16 characters or more.
   sessionSecret: ""
-# Your own Secret instead, with the keys cluster-key, api-key and optionally session-secret.
+# Name of a Secret to use instead, with the keys cluster-key, api-key and optionally session-secret.
 # Required with Argo CD and `helm template`, which cannot read the generated Secret back.
 existingSecret: ""
 
-# The text of tidings.toml. The variables that the chart sets override it: node.data_dir,
+# Contents of tidings.toml. The variables that the chart sets override it: node.data_dir,
 # listen.public, listen.private, listen.insecure_private, drain.deadline, auth.api_key, and
 # key, seeds, size and advertise of [cluster].
 config: ""
-# More variables. Each is a plain value or has a valueFrom:
+# Extra environment variables. Each is a plain value or has a valueFrom:
 #   TIDINGS_HTTP__ORIGINS: https://app.example
 #   DATABASE_URL: { valueFrom: { secretKeyRef: { name: mongodb, key: uri } } }
 env: {}
 envFrom: []
 
 # Networks of the ingress controller or gateway, such as [10.244.0.0/16]. Required with ingress or
-# httpRoute: otherwise all clients share the proxy's limit of new connections.
+# httpRoute: otherwise all clients share the connection rate limit of the proxy's address.
 trustedProxies: []
-# The header in which those proxies name the client.
+# Header in which those proxies pass the client's IP address.
 clientIpHeader: X-Forwarded-For
 # Set to "::" where pods have IPv6 addresses.
 listenAddress: 0.0.0.0
@@ -66,14 +66,14 @@ persistence:
   # Empty means the cluster's default class.
   storageClass: ""
 
-# For clients.
+# Service for clients.
 service:
   type: ClusterIP
   port: 8080
   annotations: {}
-  # For NodePort and LoadBalancer. Local preserves the clients' addresses, which limits count by.
+  # For NodePort and LoadBalancer. Local preserves the clients' addresses for per-IP limits.
   externalTrafficPolicy: Local
-# For backends: the HTTP API over plain HTTP, inside the cluster only.
+# Service for backends: the HTTP API over plain HTTP, inside the cluster only.
 apiService:
   port: 8081
   annotations: {}
@@ -106,7 +106,7 @@ autoscaling:
   # Percentages of resources.requests; 0 turns a metric off.
   targetCPUUtilizationPercentage: 70
   targetMemoryUtilizationPercentage: 0
-  # More metrics, in the format of autoscaling/v2.
+  # Extra metrics, in the format of autoscaling/v2.
   metrics: []
   behavior:
     # Each removed pod makes its clients reconnect.

@@ -1,10 +1,10 @@
-# What each alert is for, as `promtool test rules` tries it: the figures of a minute each, which alerts
-# are given at the end, and what they say. No other alert may be given.
+# Test cases for `promtool test rules`. Each has one metric sample per minute, the alerts that must be
+# firing at the end, and their annotations. No other alert may fire.
 rule_files: [../../../packaging/prometheus/tidings.rules.yml]
 evaluation_interval: 1m
 
 tests:
-  - name: a node that is well
+  - name: a healthy node
     interval: 1m
     input_series:
       - { series: 'up{job="tidings", instance="a"}', values: '1x90' }
@@ -64,8 +64,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "2 clients of a wait, and no Socket.IO server is linked"
-              action: "Start the application, or see in its log why it is not linked; docs/moving.md."
+              summary: "2 clients of a are waiting, but no Socket.IO server is linked"
+              action: "Start the application, or check its log to see why it is not linked; see docs/moving.md."
   - name: a hook that does not answer
     interval: 1m
     input_series:
@@ -80,9 +80,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical, url: "https://app/hook" }
             exp_annotations:
-              summary: "https://app/hook does not answer a: clients are told that the application is unavailable"
-              action: "GET /api/health/detailed says why; see docs/hooks.md."
-  - name: a node that is away
+              summary: "Hook https://app/hook is not responding to a: clients are told that the application is unavailable"
+              action: "GET /api/health/detailed gives the cause; see docs/hooks.md."
+  - name: a node that is down
     interval: 1m
     input_series:
       - { series: 'up{job="tidings", instance="a"}', values: '0x10' }
@@ -96,8 +96,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, job: tidings, severity: critical }
             exp_annotations:
-              summary: "a is not scraped"
-              action: "See whether it runs (systemctl status tidings) and what its log says last."
+              summary: "a cannot be scraped"
+              action: "Check that the node is running (systemctl status tidings) and read the end of its log."
   - name: storage on a full disk
     interval: 1m
     input_series:
@@ -112,9 +112,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "Storage of a is not well"
-              action: "GET /api/health/detailed says why: make room on the disk, or see why it hangs. The node ends by itself if a restart helps."
-  - name: a node that ends again and again
+              summary: "Storage on a is unhealthy"
+              action: "GET /api/health/detailed gives the cause. Free disk space, or find out why the disk hangs. The node exits on its own if a restart would help."
+  - name: a node in a restart loop
     interval: 1m
     input_series:
       - { series: 'tidings_uptime_seconds{instance="a"}', values: '900 20 15 10+60x10' }
@@ -128,9 +128,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "a has started 3 times within 15 minutes"
-              action: "Its log says why it ended. If storage fails at each start: docs/trouble.md, A damaged store."
-  - name: a disk with little room
+              summary: "a restarted 3 times within 15 minutes"
+              action: "Check the log for the cause of the exits. If storage fails on every start, see docs/trouble.md, A damaged store."
+  - name: a nearly full disk
     interval: 1m
     input_series:
       - { series: 'tidings_storage_free_bytes{instance="a"}', values: '500000000x10' }
@@ -145,7 +145,7 @@ tests:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
               summary: "The disk of a has 476.8MiB free; writes stop at 64 MiB"
-              action: "Make room."
+              action: "Free disk space."
   - name: half of the clients are refused
     interval: 1m
     input_series:
@@ -161,8 +161,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "More than a fifth of the clients that come to a are not let in"
-              action: "Look at the outcomes: refused are sessions that are not valid, put_off are limits and storage."
+              summary: "More than 20 % of connection attempts to a are rejected"
+              action: "Check the outcome label of tidings_connects_total: refused means invalid sessions; put_off means limits or storage problems."
   - name: slow readers
     interval: 1m
     input_series:
@@ -177,8 +177,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "a closes slow readers"
-              action: "Emit less to each client, conflate more, or see whether the network to them is full."
+              summary: "a is disconnecting clients that read too slowly"
+              action: "Emit less to each client, use more conflation, or check whether the network to the clients is saturated."
   - name: a full mailbox
     interval: 1m
     input_series:
@@ -193,8 +193,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning, shard: "0" }
             exp_annotations:
-              summary: "Shard 0 of a does not keep up"
-              action: "It has more to do than a core can: add nodes or cores, or emit less."
+              summary: "Shard 0 of a is overloaded"
+              action: "The shard has more work than one core can handle. Add nodes or cores, or emit less."
   - name: slow writes
     interval: 1m
     input_series:
@@ -211,8 +211,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "One event in a hundred takes a over 982ms to write"
-              action: "Its shards do not keep up: look at tidings_mailbox_commands and the processor; add nodes or cores, or emit less."
+              summary: "The p99 emit-to-write latency on a is 982ms"
+              action: "The shards are overloaded. Check tidings_mailbox_commands and CPU usage. Add nodes or cores, or emit less."
   - name: an API that fails
     interval: 1m
     input_series:
@@ -228,8 +228,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "More than 5 % of the API's requests to a fail"
-              action: "See the log, and the storage's health."
+              summary: "More than 5 % of API requests to a fail"
+              action: "Check the log and the storage health."
   - name: a panic in a handler
     interval: 1m
     input_series:
@@ -244,8 +244,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning, shard: "0" }
             exp_annotations:
-              summary: "A handler of a panicked"
-              action: "A defect: please report it with the log."
+              summary: "A handler on a panicked"
+              action: "This is a bug. Please report it and include the log."
   - name: a certificate with five days left
     interval: 1m
     input_series:
@@ -261,9 +261,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "The certificate of a ends in 4d 22h 30m 0s"
-              action: "Renew it; the node shows new files by itself. The log says why it cannot, if it cannot."
-  - name: a certificate that has ended
+              summary: "The certificate of a expires in 4d 22h 30m 0s"
+              action: "Renew the certificate. The node loads the new files automatically, and logs the reason if it cannot."
+  - name: an expired certificate
     interval: 1m
     input_series:
       - { series: 'tidings_tls_certificate_starts_seconds{instance="a"}', values: '-7948800x90' }
@@ -274,9 +274,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "The certificate of a has ended"
-              action: "Renew it; the node shows new files by itself. The log says why it cannot, if it cannot."
-  - name: a certificate of one day that is new
+              summary: "The certificate of a has expired"
+              action: "Renew the certificate. The node loads the new files automatically, and logs the reason if it cannot."
+  - name: a new one-day certificate
     interval: 1m
     input_series:
       - { series: 'tidings_tls_certificate_starts_seconds{instance="a"}', values: '0x90' }
@@ -299,9 +299,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "a has no certificate to show: clients cannot connect over TLS"
-              action: "The CA must reach port 443 of each of acme.domains; `certificate` in detailed health says why it has given none."
-  - name: a certificate of tomorrow
+              summary: "a has no certificate: clients cannot connect over TLS"
+              action: "Make sure that the CA can reach port 443 of every name in acme.domains. `certificate` in GET /api/health/detailed says why none was issued."
+  - name: a certificate that is not valid yet
     interval: 1m
     input_series:
       - { series: 'tidings_tls_certificate_starts_seconds{instance="a"}', values: '86400x10' }
@@ -315,9 +315,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "The certificate of a is not valid yet: clients refuse it"
-              action: "See whether the node's clock is right, and from when the certificate is (tidings doctor)."
-  - name: files that cannot be used
+              summary: "The certificate of a is not valid yet: clients reject it"
+              action: "Check the node's clock and the certificate's start date (tidings doctor)."
+  - name: unusable certificate files
     interval: 1m
     input_series:
       - { series: 'tidings_tls_files_unusable{instance="a"}', values: '0x5 1x170' }
@@ -331,9 +331,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "a cannot use its renewed certificate and shows the old one"
-              action: "The log says why: chain and key must belong together, and the node's user must be able to read them."
-  - name: a CA that says no
+              summary: "a cannot load its renewed certificate and still serves the old one"
+              action: "Check the log. The chain and key must match, and the node's user must be able to read both."
+  - name: repeated ACME failures
     interval: 1m
     input_series:
       - { series: 'tidings_acme_failures{instance="a"}', values: '3x10' }
@@ -347,9 +347,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "a has asked the CA for a certificate 3 times in vain"
-              action: "The log and `certificate` in detailed health say why. Then: tidings reload."
-  - name: too few copies
+              summary: "a failed 3 times to get a certificate from the CA"
+              action: "Find the cause in the log or in `certificate` of GET /api/health/detailed. Fix it, then run tidings reload."
+  - name: under-replicated slots
     interval: 1m
     input_series:
       - { series: 'tidings_history_under_copied_slots{instance="a"}', values: '4x10' }
@@ -363,8 +363,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "4 slots of a have too few copies: one more loss may cost events"
-              action: "tidings cluster slots: bring the missing nodes back, or start new ones in their place."
+              summary: "4 slots of a are under-replicated: another failure may lose events"
+              action: "Run tidings cluster slots. Restart or replace the missing nodes."
   - name: a node without a quorum
     interval: 1m
     input_series:
@@ -380,9 +380,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, reason: no_quorum, severity: critical }
             exp_annotations:
-              summary: "a is cut off from the majority of its cluster: events are not kept"
-              action: "tidings cluster status: start or replace the missing nodes, or repair the network. A restart does not help."
-  - name: a node that keeps no events
+              summary: "a cannot reach a majority of its cluster: recoverable events are not stored"
+              action: "Run tidings cluster status. Start or replace the missing nodes, or repair the network. Restarting this node does not help."
+  - name: a node that cannot store events
     interval: 1m
     input_series:
       - { series: 'tidings_health_reason{instance="a", reason="events_not_kept"}', values: '0 1x10' }
@@ -397,8 +397,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, reason: events_not_kept, severity: critical }
             exp_annotations:
-              summary: "a cannot keep recoverable events"
-              action: "tidings cluster slots shows which nodes are away; tidings doctor checks the disk."
+              summary: "a cannot store recoverable events"
+              action: "Run tidings cluster slots to find unreachable nodes, and tidings doctor to check the disk."
   - name: a node that has not joined
     interval: 1m
     input_series:
@@ -413,8 +413,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, reason: not_joined, severity: warning }
             exp_annotations:
-              summary: "a has not joined its cluster, and serves nobody"
-              action: "Its log and tidings doctor name the cause: seeds, network, key or MTU."
+              summary: "a has not joined its cluster and is not serving clients"
+              action: "Check the log and run tidings doctor to find the cause: seeds, network, cluster key or MTU."
   - name: the brief faults of a rolling replacement
     interval: 1m
     input_series:
@@ -425,7 +425,7 @@ tests:
       - expr: count_over_time(ALERTS{alertstate="firing"}[10m])
         eval_time: 9m
         exp_samples: []
-  - name: a history that was cut
+  - name: a history reset
     interval: 1m
     input_series:
       - { series: 'tidings_history_cuts_total{instance="a"}', values: '0x5 2x5' }
@@ -440,8 +440,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical }
             exp_annotations:
-              summary: "a began slots without anything from before: clients were told"
-              action: "All copies of these slots were lost or in doubt; see docs/cluster.md, Recoverable rooms."
+              summary: "a reset the history of some slots: affected clients are told that recovery failed"
+              action: "All replicas of these slots were lost or could not be trusted; see docs/cluster.md, Recoverable rooms."
   - name: a history that is nearly full
     interval: 1m
     input_series:
@@ -457,9 +457,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "The history of a takes 58.17MiB, over 90 % of recovery.memory"
-              action: "Raise it: beyond it the oldest events go, and clients that come back in time are told that they missed some."
-  - name: a peer that hears nothing
+              summary: "The event history on a uses 58.17MiB, over 90 % of recovery.memory"
+              action: "Raise recovery.memory. At the limit the oldest events are evicted, so recovery can fail even for clients that reconnect in time."
+  - name: a live peer without a link
     interval: 1m
     input_series:
       - { series: 'tidings_cluster_peer_alive{instance="a", peer="b"}', values: '1x10' }
@@ -475,8 +475,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, peer: b, severity: critical }
             exp_annotations:
-              summary: "a and b are there but not in step"
-              action: "tidings cluster status on both: UDP between them may be blocked one way."
+              summary: "a and b are both alive but not in sync"
+              action: "Run tidings cluster status on both nodes. UDP between them may be blocked in one direction."
   - name: a peer behind a relay
     interval: 1m
     input_series:
@@ -493,7 +493,7 @@ tests:
           - exp_labels: { instance: a, peer: b, severity: warning }
             exp_annotations:
               summary: "a reaches b only through another node"
-              action: "Allow UDP both ways between their cluster addresses: see firewalls and network policies. Losing the relay may separate them."
+              action: "Allow UDP in both directions between their cluster addresses; check firewalls and network policies. If the relaying node fails, they may be partitioned."
   - name: a peer that is too slow
     interval: 1m
     input_series:
@@ -508,9 +508,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "a drops events for peers that do not keep up"
-              action: "A peer or the network is too slow for what is emitted; see tidings_cluster_peer_waiting_bytes."
-  - name: MongoDB in trouble
+              summary: "a is dropping events for slow peers"
+              action: "A peer or the network is too slow for the emit rate; see tidings_cluster_peer_waiting_bytes."
+  - name: degraded MongoDB
     interval: 1m
     input_series:
       - { series: 'tidings_mongodb_health{instance="a"}', values: '1x10' }
@@ -524,8 +524,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations:
-              summary: "a is in trouble with MongoDB: unknown sessions are put off"
-              action: "GET /api/health/detailed says why; see docs/mongodb.md, When MongoDB is in trouble."
+              summary: "MongoDB is degraded for a: clients with uncached sessions are told to retry"
+              action: "GET /api/health/detailed gives the cause; see docs/mongodb.md, When MongoDB is in trouble."
   - name: changes that were missed
     interval: 1m
     input_series:
@@ -540,8 +540,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: critical, stream: s }
             exp_annotations:
-              summary: "a missed changes of the stream s"
-              action: "MongoDB's oplog is too short for how long no node read the stream: make it longer."
+              summary: "a missed changes on the change stream s"
+              action: "No node read the stream for longer than MongoDB's oplog covers. Increase the oplog size."
   - name: a broker that does not answer
     interval: 1m
     input_series:
@@ -557,8 +557,8 @@ tests:
         exp_alerts:
           - exp_labels: { instance: t, severity: critical }
             exp_annotations:
-              summary: "Brokers answer fewer than 95 % of the requests of t"
-              action: "GET /api/health/detailed of tidings-trader names the account; docs/brokers.md. No order is sent twice meanwhile."
+              summary: "More than 5 % of broker requests from t fail"
+              action: "GET /api/health/detailed on tidings-trader shows the affected account; see docs/brokers.md. No order is duplicated in the meantime."
   - name: orders that wait
     interval: 1m
     input_series:
@@ -575,9 +575,9 @@ tests:
         exp_alerts:
           - exp_labels: { instance: t, severity: warning }
             exp_annotations:
-              summary: "5 % of the orders of t wait longer than 6.5s until they are sent"
-              action: "More is ordered than the broker takes: see requests_per_minute in docs/trading.md."
-  - name: orders that the broker does not take
+              summary: "5 % of orders on t wait longer than 6.5s before they are sent"
+              action: "Orders arrive faster than the broker's rate limit allows; see requests_per_minute in docs/trading.md."
+  - name: refused orders
     interval: 1m
     input_series:
       - { series: 'tidings_trader_order_seconds_count{instance="t"}', values: '0+10x20' }
@@ -592,5 +592,5 @@ tests:
         exp_alerts:
           - exp_labels: { instance: t, severity: warning }
             exp_annotations:
-              summary: "More than 5 % of the orders of t were refused within an hour"
-              action: "tidings-trader why ORDER has the broker's reason."
+              summary: "More than 5 % of orders on t were refused in the last hour"
+              action: "Run tidings-trader why ORDER to see the broker's reason."
