@@ -44,7 +44,7 @@ byId('logout').addEventListener('click', async () => {
   end('');
   await post('/auth/logout', { sessionID, userId }).catch(() => {
     byId('login-error').textContent =
-      'The server could not be told; it will end the session later.';
+      'The server could not be notified; it will end the session later.';
   });
 });
 

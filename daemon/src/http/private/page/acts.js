@@ -12,7 +12,7 @@ export const acts = {
   socket: (id, after) =>
     confirmed({
       title: 'Disconnect this socket?',
-      text: `Socket ${visible(id)} leaves its namespace. Its client is told, and does not come back by itself.`,
+      text: `Socket ${visible(id)} leaves its namespace. Its client is notified and does not reconnect automatically.`,
       yes: 'Disconnect',
       act: () => disconnectSocket(id),
       done: ({ sockets }) =>
@@ -33,7 +33,7 @@ export const acts = {
   sessions: (id, after) =>
     confirmed({
       title: `Revoke all sessions of ${visible(id)}?`,
-      text: 'The sessions end and their sockets with them, on all nodes. The user has to log in again.',
+      text: 'The sessions end and their sockets are disconnected, on all nodes. The user has to log in again.',
       yes: 'Revoke sessions',
       act: async () => (await ask('DELETE', path('users', id, 'sessions'))) ?? {},
       done: () => `The sessions of ${visible(id)} have ended.`,
@@ -43,7 +43,7 @@ export const acts = {
   cancelOrders: (executor, account, after) =>
     confirmed({
       title: `Cancel all orders of ${visible(account)}?`,
-      text: 'Every open order at the broker is canceled, stops and orders made elsewhere included. Positions stay, and lose their stops.',
+      text: 'Every open order at the broker is canceled, including stops and external orders. Positions stay open, without their stops.',
       yes: 'Cancel all orders',
       act: () => ask('POST', path('executors', executor, 'flatten'), { account, cancelOnly: true }),
       done: () => `The orders of ${visible(account)} are to be canceled.`,
@@ -52,7 +52,7 @@ export const acts = {
   closeAll: (executor, account, after) =>
     confirmed({
       title: `Close all positions of ${visible(account)}?`,
-      text: 'Every open order is canceled, and then all that is held is sold, or bought back, at any price.',
+      text: 'Every open order is canceled, and then the positions are closed with market orders, at any price.',
       yes: 'Close all positions',
       act: () => ask('POST', path('executors', executor, 'flatten'), { account, cancelOnly: false }),
       done: () => `The positions of ${visible(account)} are to be closed.`,
@@ -73,7 +73,7 @@ async function disconnectSocket(id) {
 // What to say of nodes that an act did not reach; empty if it reached all.
 async function untold({ unreachable = [] }, missed) {
   const cluster = await ask('GET', '/api/v1/cluster').catch(() => null);
-  if (!unreachable || !cluster) return 'Whether all nodes answered is not known.';
+  if (!unreachable || !cluster) return 'It is not known whether all nodes responded.';
   const dead = deadOf(cluster);
   const missing = gap(unreachable, dead);
   return missing && `${visible(missing)}: ${missed(new Set([...unreachable, ...dead]).size > 1)}.`;
@@ -94,7 +94,7 @@ function confirmed({ title, text, yes, act, done, missed, after }) {
       const but = missed ? await untold(answer, missed) : '';
       say(`${done(answer)} ${but}`.trim(), but || answer.sockets === 0 ? 'notice' : 'done');
     } catch (error) {
-      const maybe = error.code === 'no_answer' ? ' It may have been done all the same.' : '';
+      const maybe = error.code === 'no_answer' ? ' The action may still have been carried out.' : '';
       say(`${visible(sentence(error))}${maybe}`, 'notice');
     }
     // It may have been cancelled meanwhile, and ask for something else.

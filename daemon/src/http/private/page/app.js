@@ -166,7 +166,7 @@ async function look() {
 
 function showGone(error) {
   if (!live || ended(error)) return;
-  const of = overview ? ` What is shown is of ${new Date(lookedMs).toLocaleTimeString('en-GB')}.` : '';
+  const of = overview ? ` Showing data from ${new Date(lookedMs).toLocaleTimeString('en-GB')}.` : '';
   stands('look', `${sentence(error)}${of}`);
   byId('view').classList.toggle('stale', Boolean(overview));
   if (error.code === 'no_answer') showStatus('no answer');

@@ -79,7 +79,7 @@ export function withoutPath(name, requests) {
     const as = method === 'GET' ? '' : `-X ${method} `;
     return make('li', {}, make('code', {}, `curl --path-as-is ${as}${key} '${location.origin}/api/v1/${rest}'`));
   };
-  const why = 'A browser cannot ask for this name: it takes it for a step of the path. With an API key:';
+  const why = 'A browser cannot ask for this name: it treats the name as a relative path segment. Use an API key instead:';
   return card(name, make('p', {}, why),
     make('ul', { className: 'commands' }, ...requests.map(command)));
 }

@@ -15,11 +15,11 @@ const RATES = {
 // What went wrong, by the counter that counts it.
 export const ERRORS = {
   connectsRefused: 'Clients refused',
-  connectsPutOff: 'Clients put off',
+  connectsPutOff: 'Clients told to retry',
   emitsRefused: 'Emits refused or failed',
   slowReaders: 'Slow readers closed',
   dropped: 'Volatile events dropped',
-  handlerPanics: 'Handlers that panicked',
+  handlerPanics: 'Handler panics',
   apiRefused: 'API requests refused (4xx)',
   apiFailed: 'API requests failed (5xx)',
 };

@@ -61,7 +61,7 @@ export function sentence({ status, code, message, retryAfter } = {}) {
   if (code === 'invalid_credentials') return 'The name or the password is wrong.';
   if (status === 429) return `Too many attempts. Try again in ${wait(retryAfter)}.`;
   if (code === 'no_answer') return 'The node does not answer.';
-  return message ? `The node said: ${message}.` : 'Something went wrong.';
+  return message ? `The node returned an error: ${message}.` : 'Something went wrong.';
 }
 
 function wait(seconds) {

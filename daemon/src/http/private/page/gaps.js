@@ -47,7 +47,7 @@ export class Gaps {
 
   #show() {
     const missing = gap(this.#silent, this.#dead);
-    const text = missing && `${missing}: what is there is not shown.`;
+    const text = missing && `${missing}: the data shown is incomplete.`;
     const shown = visible(text);
     // The same again would be read out again.
     if (this.element.textContent === shown) return false;

@@ -24,7 +24,7 @@ export class OrdersView {
     const shown = JSON.stringify(all.map(({ name, report, silent }) => [name, report, silent]));
     if (shown === this.#shown) return;
     this.#shown = shown;
-    const none = make('p', { className: 'quiet' }, 'No program that takes orders to brokers reports to this node.');
+    const none = make('p', { className: 'quiet' }, 'No trader reports to this node.');
     replace(this.element, ...(all.length ? all.map((it) => executor(it, this.refresh)) : [none]));
   };
 }
@@ -38,12 +38,12 @@ function executor({ name, report, silent }, refresh) {
   const accounts = report.accounts ?? [];
   const title = `tidings-trader at ${name}`;
   const all = report.accountsInAll ?? accounts.length;
-  const more = all > accounts.length ? `${count(accounts.length)} of ${count(all)} accounts, those in trouble first.` : null;
+  const more = all > accounts.length ? `${count(accounts.length)} of ${count(all)} accounts, those with errors first.` : null;
   const shown = card(title,
     facts(figures(report)), table('Accounts', report.obeys ? [...COLUMNS, ways(name, refresh)] : COLUMNS, accounts),
     more && make('p', { className: 'quiet small' }, more),
     report.obeys ? null : make('p', { className: 'quiet small' },
-      'Orders can be canceled and positions closed here once hook_secret is set in its settings.'));
+      'To cancel orders and close positions here, set hook_secret in the settings of this trader.'));
   const state = silent ? pill(`silent for ${silent}`, false) : pill(report.status ?? 'unknown', report.status === 'ok');
   shown.firstChild.append(state);
   return shown;
@@ -51,7 +51,7 @@ function executor({ name, report, silent }, refresh) {
 
 function figures(report) {
   const { brokerSuccess: success, discord } = report;
-  const told = discord?.trouble ?? (discord?.sent ? 'works' : 'nothing was told yet');
+  const told = discord?.trouble ?? (discord?.sent ? 'works' : 'nothing sent yet');
   return [
     ['Brokers answered', typeof success === 'number' ? `${(success * 100).toFixed(1)} %` : null],
     ['Orders sent', count(report.ordersSent ?? 0)],
@@ -65,10 +65,10 @@ function figures(report) {
 const step = (done) => make('span', { className: done ? 'pill good' : 'pill' }, done ? 'yes' : 'not yet');
 
 function login(ends) {
-  if (!ends) return 'does not end';
+  if (!ends) return 'never';
   const left = Date.parse(ends) - Date.now();
   const text = new Date(ends).toLocaleString('en-GB', { dateStyle: 'medium', timeStyle: 'short' });
-  return left < SOON_MS ? pill(left < 0 ? `ended ${text}` : text, false) : text;
+  return left < SOON_MS ? pill(left < 0 ? `expired ${text}` : text, false) : text;
 }
 
 // The ways out of an account.
@@ -99,5 +99,5 @@ const COLUMNS = [
     flattenResult ? pill('not all closed', false) : null, [reason, flattenResult].filter(Boolean).join('; ')) },
   { title: 'First trade', show: ({ hasTraded }) => step(hasTraded) },
   { title: 'Portfolio', show: ({ isShown }) => step(isShown) },
-  { title: 'Login ends', show: ({ loginEnds }) => login(loginEnds) },
+  { title: 'Login expires', show: ({ loginEnds }) => login(loginEnds) },
 ];

@@ -14,11 +14,11 @@ const TILES = [
   ['connections', 'Connections', count],
   ['sockets', 'Sockets', count],
   ['rooms', 'Rooms', count],
-  ['outboxBytes', 'Waiting for clients', bytes],
+  ['outboxBytes', 'Queued for clients', bytes],
   ['emits', 'Emits', rate, 'per second'],
   ['deliveries', 'Deliveries', rate, 'per second'],
   ['bytes', 'Written', (value) => (value === null ? '–' : bytes(value)), 'per second'],
-  ['events', 'Events of clients', rate, 'per second'],
+  ['events', 'Client events', rate, 'per second'],
   ['connects', 'Connects', rate, 'per second'],
   ['errors', 'Errors', rate, 'per second'],
 ];
@@ -84,8 +84,8 @@ export class OverviewView {
       if (bound === null) return null;
       return bound === Infinity ? `more than ${milliseconds(buckets.at(-2)?.[0] * 1000)}` : milliseconds(bound * 1000);
     };
-    const shares = [[0.5, 'Half within'], [0.99, '99 % within'], [1, 'All within']];
-    replace(part, card('From emit to write',
+    const shares = [[0.5, '50 % within'], [0.99, '99 % within'], [1, 'All within']];
+    replace(part, card('Emit-to-write latency',
       facts(shares.map(([share, name]) => [name, below(share) ?? 'nothing was written']))));
     part.hidden = false;
     this.#buckets = buckets;
@@ -104,16 +104,16 @@ function nodes({ node, now, cluster }) {
   const state = ({ state: told }) => pill(told, told === 'ready');
   const link = (it) => {
     if (it.own) return 'this node';
-    if (it.isGone) return 'not heard of';
-    if (!it.linked || !it.heard) return pill(it.linked ? 'one way out' : 'not linked', false);
-    return pill(it.inStep ? 'linked' : 'linked, not in step', it.inStep);
+    if (it.isGone) return 'unreachable';
+    if (!it.linked || !it.heard) return pill(it.linked ? 'outbound only' : 'not linked', false);
+    return pill(it.inStep ? 'linked' : 'linked, not in sync', it.inStep);
   };
   const columns = [
     { title: 'Node', wide: true, show: ({ name }) => make('strong', {}, name) },
     { title: 'State', show: state },
     { title: 'Link', show: link },
     { title: 'Round trip', number: true, show: ({ roundTripMs }) => milliseconds(roundTripMs) },
-    { title: 'Waiting', number: true, show: ({ waitingBytes }) => known(waitingBytes, bytes) },
+    { title: 'Queued', number: true, show: ({ waitingBytes }) => known(waitingBytes, bytes) },
     { title: 'Connections', number: true, show: ({ connections }) => known(connections, count) },
     { title: 'Rooms', number: true, show: ({ rooms }) => known(rooms, count) },
     { title: 'Version', show: ({ version }) => version },
@@ -127,22 +127,22 @@ const known = (value, format) => (value === undefined ? null : format(value));
 function backends({ linked, clientsWaiting }) {
   const title = 'Linked Socket.IO servers';
   const waiting = clientsWaiting
-    ? make('p', { className: 'notice' }, `${count(clientsWaiting)} clients wait for a server.`)
+    ? make('p', { className: 'notice' }, `${count(clientsWaiting)} clients are waiting for a server.`)
     : null;
-  if (!linked.length) return card(title, waiting ?? make('p', { className: 'quiet' }, 'None is linked.'));
+  if (!linked.length) return card(title, waiting ?? make('p', { className: 'quiet' }, 'No server is linked.'));
   return card(title, ...(waiting ? [waiting] : []), table(title, [
     { title: 'Server', wide: true, show: ({ name, id }) => make('strong', {}, name || id) },
     { title: 'Clients', number: true, show: ({ clients }) => count(clients) },
-    { title: 'Waiting', number: true, show: ({ waitingBytes }) => bytes(waitingBytes) },
-    { title: 'Dealt with', number: true, show: ({ handled }) => count(handled) },
-    { title: 'Takes on average', number: true, show: ({ averageMs }) => milliseconds(averageMs) },
+    { title: 'Queued', number: true, show: ({ waitingBytes }) => bytes(waitingBytes) },
+    { title: 'Handled', number: true, show: ({ handled }) => count(handled) },
+    { title: 'Average time', number: true, show: ({ averageMs }) => milliseconds(averageMs) },
   ], linked));
 }
 
 function errors(totals) {
   const rows = Object.entries(ERRORS).map(([name, title]) => ({ title, value: totals[name] }));
   return card('Errors since the start', table('Errors', [
-    { title: 'What', show: ({ title }) => title },
+    { title: 'Error', show: ({ title }) => title },
     { title: 'Count', number: true, show: ({ value }) => count(value) },
   ], rows));
 }
@@ -155,7 +155,7 @@ function limits(all) {
   return card('Limits', table('Limits', [
     { title: 'Setting', wide: true, show: ({ key }) => make('code', {}, key) },
     { title: 'Limit', number: true, show: value },
-    { title: 'Held back', number: true, show: ({ held }) => count(held) },
+    { title: 'Times hit', number: true, show: ({ held }) => count(held) },
   ], all));
 }
 
@@ -163,7 +163,7 @@ function health({ node, now, storage, recovery, mongodb, cluster }) {
   const told = ({ status, message }) =>
     make('span', { className: 'told' }, pill(status, status === 'ok'), message && make('span', {}, message));
   const pairs = [
-    ['Up for', duration(node.uptimeSeconds)],
+    ['Uptime', duration(node.uptimeSeconds)],
     ['Storage', told(storage)],
     ['Disk free', bytes(storage.freeBytes)],
     ['Storage calls', count(storage.callsUnderWay)],
@@ -182,9 +182,9 @@ function health({ node, now, storage, recovery, mongodb, cluster }) {
 
 function closes(all) {
   const rows = Object.entries(all).filter(([, value]) => value > 0).sort(([, one], [, other]) => other - one);
-  if (!rows.length) return card('Connections that ended', make('p', { className: 'quiet' }, 'None since the start.'));
-  return card('Connections that ended', table('Connections that ended', [
-    { title: 'Why', show: ([name]) => words(name) },
+  if (!rows.length) return card('Closed connections', make('p', { className: 'quiet' }, 'None since the start.'));
+  return card('Closed connections', table('Closed connections', [
+    { title: 'Reason', show: ([name]) => words(name) },
     { title: 'Count', number: true, show: ([, value]) => count(value) },
   ], rows));
 }

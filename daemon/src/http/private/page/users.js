@@ -59,7 +59,7 @@ export class UsersView {
       if (userId?.includes(this.input.value)) users.set(userId, (users.get(userId) ?? 0) + 1);
     }
     const rows = [...users].sort(([one], [other]) => (one < other ? -1 : 1));
-    const part = this.#sockets.next ? ` They are from the first ${count(SOCKETS)} sockets; find others by their id.` : '';
+    const part = this.#sockets.next ? ` This list covers the first ${count(SOCKETS)} sockets; find others by their id.` : '';
     const text = `${count(rows.length)} connected ${this.#gaps.where}.${part}`;
     const shown = JSON.stringify([text, rows]);
     if (shown === this.#shown) return;
