@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tidings_tests::cluster::{cluster_node, new_key};
 use tidings_tests::node::API_KEY;
 use tidings_tests::trader::{Exchange, Trader};
-use tidings_tests::{Node, RawHttp, RunningNode, eventually, tools};
+use tidings_tests::{Node, RawHttp, RunningNode, eventually, tool_path};
 
 fn root() -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))

@@ -9,7 +9,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tidings_tests::node::API_KEY;
 use tidings_tests::process::Process;
-use tidings_tests::{Node, RunningNode, Script, eventually, port, tools};
+use tidings_tests::{Node, RunningNode, Script, eventually, port, tool_path};
 use tokio::net::TcpStream;
 
 use super::docs::{block, root};
