@@ -197,4 +197,14 @@ mod tests {
         let bytes = [1, 0xff, 0xff, 0xff, 0xff, b'a'];
         assert!(RowReader::new("t", &bytes).unwrap().string().is_err());
     }
+
+    #[test]
+    fn encoding_is_stable() {
+        let row = RowWriter::new()
+            .u64(258)
+            .string("ab")
+            .bytes(b"c")
+            .rest(b"d");
+        assert_eq!(row, b"\x01\0\0\0\0\0\0\x01\x02\0\0\0\x02ab\0\0\0\x01cd");
+    }
 }

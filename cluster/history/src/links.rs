@@ -235,4 +235,22 @@ mod tests {
         assert_eq!(decode_claims(frame.slice(5..)).unwrap(), updates);
         assert!(decode_claims(frame.slice(6..)).is_err());
     }
+
+    #[test]
+    fn encoding_is_stable() {
+        let sender = b"\0\0\0\x11\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02";
+        assert_eq!(&encode_sender_id(NodeId(1), 2)[..], sender);
+        let epoch = EpochId {
+            counter: 1,
+            random: 2,
+        };
+        let claim = OwnershipClaim {
+            quorum_committed: false,
+            epoch,
+        };
+        let claims = b"\0\0\0\x13\x02\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\x02";
+        assert_eq!(&encode_claims(&[(7, claim, true)])[..], claims);
+        let message = encode_message(7, &SlotMessage::FeedClose { stream: 3 });
+        assert_eq!(&message[..], b"\0\0\0\x0b\x01\x07\x14\0\0\0\0\0\0\0\x03");
+    }
 }

@@ -246,4 +246,27 @@ mod tests {
             assert_eq!(decode_rejection(buf[0], &mut rest), Some(refused));
         }
     }
+
+    #[test]
+    fn encoding_is_stable() {
+        let address = "10.0.0.1:7".parse().unwrap();
+        let hello = Hello {
+            cluster: "c".into(),
+            protocol: 3,
+            name: "gw".into(),
+            generation: 258,
+            address,
+        };
+        let expected = b"\0\x01c\0\0\0\x03\0\x02gw\0\0\0\0\0\0\x01\x02\0\n10.0.0.1:7";
+        assert_eq!(&encode(&hello)[..], expected);
+
+        let mismatch = Rejection::VersionMismatch { ours: 1, theirs: 2 };
+        let stale = Rejection::StaleGeneration { known: 7 };
+        let taken = Rejection::NameTaken { address };
+        assert_eq!(encode_rejection(&Rejection::WrongCluster), b"\x01");
+        assert_eq!(encode_rejection(&mismatch), b"\x02\0\0\0\x01\0\0\0\x02");
+        assert_eq!(encode_rejection(&Rejection::SelfDial), b"\x03");
+        assert_eq!(encode_rejection(&stale), b"\x04\0\0\0\0\0\0\0\x07");
+        assert_eq!(encode_rejection(&taken), b"\x0510.0.0.1:7");
+    }
 }

@@ -110,4 +110,9 @@ mod tests {
         decoder.push(&[0xff; 8]);
         assert!(decoder.next().is_err());
     }
+
+    #[test]
+    fn encoding_is_stable() {
+        assert_eq!(&length_prefixed(b"ab")[..], b"\0\0\0\x02ab");
+    }
 }

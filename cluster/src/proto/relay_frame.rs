@@ -131,4 +131,17 @@ mod tests {
             prop_assert!(frame.is_none_or(|frame| bytes.starts_with(&frame.encode()[4..])));
         }
     }
+
+    #[test]
+    fn encoding_is_stable() {
+        let frame = RelayFrame {
+            hop: Hop::FromRelay,
+            peer: "gw",
+            body: RelayBody::Packets {
+                segment_size: NonZeroU16::new(258).unwrap(),
+                bytes: b"xyz",
+            },
+        };
+        assert_eq!(frame.encode(), b"\0\0\0\x0a\x02\x01\x02gw\x01\x02xyz");
+    }
 }

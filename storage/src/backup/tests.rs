@@ -199,3 +199,24 @@ async fn only_one_backup_runs_at_a_time() {
     };
     assert_eq!(error, Err(StoreError::Closed));
 }
+
+#[test]
+fn encoding_is_stable() {
+    let rows = [(b"k".to_vec(), Some(b"vw".to_vec())), (b"x".to_vec(), None)];
+    let expected: &[&[u8]] = &[
+        b"tidings-backup 1\n",
+        // The last line of each block is its checksum.
+        b"A\0\0\0\x1b\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01\0\0\0\x01a\0\0\0\x01\x30",
+        b"\xfb\xf8\x32\x7a\x28\xe5\x58\xa6",
+        b"R\0\0\0\x21\x01\0\0\0\x08sessions",
+        b"\0\0\0\x01k\0\0\0\x02vw\0\0\0\x01x\xff\xff\xff\xff",
+        b"\x0b\x72\x2a\x30\xb1\xb6\x09\xfc",
+        b"F\0\0\0\x12\x01\0\0\0\x0bstore/slotsyz",
+        b"\xd3\xd8\xb3\x2c\xd6\xea\x1b\xe7",
+        b"E\0\0\0\x31\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x01",
+        b"\x3b\x62\x03\xaa\xf3\x6a\x3d\x23\xce\x14\xfd\x2a\x11\x13\xb8\xaf",
+        b"\x3f\x52\x09\xf0\x5f\x79\xf9\xbf\xac\x23\xb1\xd4\xee\x52\x03\xc8",
+        b"\x53\x10\x8c\x9b\x8e\x0a\xe8\x08",
+    ];
+    assert_eq!(encode_backup(&rows, b"yz"), expected.concat());
+}

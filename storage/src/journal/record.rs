@@ -212,4 +212,20 @@ mod tests {
             assert!(!is_checksum_valid(header, &bytes[HEADER_LEN..]));
         }
     }
+
+    #[test]
+    fn encoding_is_stable() {
+        let write = |table, key, value| RowWrite { table, key, value };
+        let mut bytes = Vec::new();
+        let start = begin(&mut bytes);
+        put(&mut bytes, write(3, b"k", Some(b"vw")));
+        put(&mut bytes, write(4, b"xy", None));
+        end(&mut bytes, start);
+        let expected: [&[u8]; 3] = [
+            b"\0\0\0\x13\x68\xd0\xd0\x42",
+            b"\x03\0\x01\0\0\0\x02kvw",
+            b"\x04\0\x02\xff\xff\xff\xffxy",
+        ];
+        assert_eq!(bytes, expected.concat());
+    }
 }

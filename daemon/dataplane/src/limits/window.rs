@@ -420,4 +420,13 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        let mut window = SlidingWindow::default();
+        assert!(passes(&mut window, 258, 9) && passes(&mut window, 261, 9));
+        let expected = b"\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x02";
+        assert_eq!(window.to_bytes(), expected);
+        assert_eq!(SlidingWindow::from_bytes(expected), Some(window));
+    }
 }

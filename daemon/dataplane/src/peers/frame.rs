@@ -188,4 +188,36 @@ mod tests {
             let _ = decode(bytes.into());
         }
     }
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        let request = EmitRequest {
+            namespace: "/".into(),
+            rooms: vec!["r".into(), "s".into()],
+            except: vec!["x".into()],
+            event: Event::for_test("e", &[]),
+            volatile: true,
+            id: None,
+            local: false,
+        };
+        let call = RemoteAckRequest {
+            id: 5,
+            timeout: Duration::from_millis(258),
+        };
+        let after = [Dependency {
+            room: "k".into(),
+            seq: 7,
+        }];
+        let expected: [&[u8]; 5] = [
+            b"\x01\x03\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\x01\x02",
+            b"\0\0\0\x01/\0\0\0\x02id",
+            b"\0\0\0\x02\0\0\0\x01r\0\0\0\x01s\0\0\0\x01\0\0\0\x01x",
+            b"\0\0\0\x12\x01\0\0\0\x01\0\0\0\x01e\0\0\0\0\0\0\0\0",
+            b"\0\0\0\x01k\0\0\0\0\0\0\0\x07",
+        ];
+        assert_eq!(
+            encode(&request, "id", Some(call), &after),
+            expected.concat()
+        );
+    }
 }

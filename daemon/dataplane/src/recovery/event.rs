@@ -81,4 +81,20 @@ mod tests {
             let _ = LoggedEvent::decode(&bytes.into());
         }
     }
+
+    #[test]
+    fn stored_format_is_unchanged() {
+        let mut event = Event::for_test("e", &["[]", "{}"]);
+        event.attachments.push(Bytes::from_static(b"xyz"));
+        let expected: [&[u8]; 4] = [
+            b"\0\0\0\x01\0\0\0\x02no",
+            b"\x01\0\0\0\x01\0\0\0\x01e",
+            b"\0\0\0\x02\0\0\0\x02[]\0\0\0\x02{}",
+            b"\0\0\0\x01\0\0\0\x03xyz",
+        ];
+        assert_eq!(
+            LoggedEvent::encode(["no"].into_iter(), &event),
+            expected.concat()
+        );
+    }
 }

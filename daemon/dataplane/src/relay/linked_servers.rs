@@ -130,4 +130,15 @@ mod tests {
             let _ = ServerMessage::decode(&bytes.into());
         }
     }
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        let message = ServerMessage {
+            from: "s".into(),
+            to: None,
+            body: Some("xy".into()),
+        };
+        let expected = b"\x02\x01\0\0\0\x03\0\0\0\x01s\0\0\0\0\0\0\0\x02xy";
+        assert_eq!(&message.encode()[..], expected);
+    }
 }

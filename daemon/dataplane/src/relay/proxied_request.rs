@@ -133,4 +133,15 @@ mod tests {
             let _ = (ProxiedRequest::decode(&bytes), decode_response(&bytes));
         }
     }
+
+    #[test]
+    fn wire_format_is_unchanged() {
+        let request = |body| ProxiedRequest {
+            sid: "s".into(),
+            body,
+        };
+        assert_eq!(&request(None).encode()[..], b"\x01\0\0\0\x01s");
+        let post = request(Some("xy".into()));
+        assert_eq!(&post.encode()[..], b"\x02\0\0\0\x01s\0\0\0\x02xy");
+    }
 }

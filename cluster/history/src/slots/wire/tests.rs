@@ -7,6 +7,7 @@ use tidings_test_support::{assert_memory_bound, mutated};
 
 use super::*;
 use crate::slots::samples::Sample;
+use crate::slots::{Entry, EntryBody, EpochId, Position};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
@@ -52,4 +53,34 @@ fn unknown_message_kind_is_skipped() {
         SlotMessage::decode(Bytes::new()),
         Err(DecodeError { kind: 0 })
     );
+}
+
+/// Stored rows encode their fields in the same way.
+#[test]
+fn encoding_is_stable() {
+    let epoch = EpochId {
+        counter: 1,
+        random: 2,
+    };
+    let entry = Entry {
+        position: Position { epoch, seq: 4 },
+        appended_at_ms: 258,
+        body: EntryBody::Event {
+            room: Bytes::from_static(b"r"),
+            id: Bytes::from_static(b"id"),
+            payload: Some(Bytes::from_static(b"xyz")),
+        },
+    };
+    let message = SlotMessage::Replicate {
+        epoch,
+        prev_seq: 3,
+        entries: vec![entry.into()],
+    };
+    let expected: [&[u8]; 4] = [
+        b"\x07\x0a\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\x01",
+        b"\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x04",
+        b"\0\0\0\0\0\0\x01\x02",
+        b"\0\0\0\0\x01r\0\0\0\x02id\x01\0\0\0\x03xyz",
+    ];
+    assert_eq!(message.encode(7), expected.concat());
 }
