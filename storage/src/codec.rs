@@ -1,5 +1,8 @@
 //! Row encoding: a version byte, then big-endian integers and length-prefixed strings.
 
+use bytes::{Buf, BufMut};
+use tidings_codec::{Decode, Encode};
+
 use crate::error::StoreError;
 
 /// Maximum length of a caller's key.
@@ -20,7 +23,7 @@ impl RowWriter {
     }
 
     pub(crate) fn u64(mut self, value: u64) -> Self {
-        self.0.extend_from_slice(&value.to_be_bytes());
+        self.0.put_u64(value);
         self
     }
 
@@ -31,9 +34,7 @@ impl RowWriter {
 
     /// Appends length-prefixed bytes.
     pub(crate) fn bytes(mut self, value: &[u8]) -> Self {
-        let len = u32::try_from(value.len()).expect("a checked length is below MAX_VALUE");
-        self.0.extend_from_slice(&len.to_be_bytes());
-        self.0.extend_from_slice(value);
+        put_field(&mut self.0, value);
         self
     }
 
@@ -46,6 +47,15 @@ impl RowWriter {
     pub(crate) fn finish(self) -> Vec<u8> {
         self.0
     }
+}
+
+/// Appends `field` with a 32-bit length. Panics rather than store a length that does not fit.
+pub(crate) fn put_field(to: &mut Vec<u8>, field: &[u8]) {
+    assert!(
+        u32::try_from(field.len()).is_ok(),
+        "a field is far smaller than 4 GiB"
+    );
+    to.put_prefixed::<u32>(field);
 }
 
 /// Decodes a row's value. Every method fails rather than read past the end.
@@ -65,29 +75,20 @@ impl<'a> RowReader<'a> {
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], StoreError> {
-        let Some((head, remaining)) = self.remaining.split_at_checked(len) else {
-            return Err(corrupt_row(self.tree, "the value is truncated".to_owned()));
-        };
-        self.remaining = remaining;
-        Ok(head)
+        self.read(|input| input.take_bytes(len))
     }
 
     pub(crate) fn u64(&mut self) -> Result<u64, StoreError> {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(self.take(8)?);
-        Ok(u64::from_be_bytes(bytes))
+        self.read(|input| input.try_get_u64().ok())
     }
 
     pub(crate) fn length(&mut self) -> Result<usize, StoreError> {
-        let mut bytes = [0; 4];
-        bytes.copy_from_slice(self.take(4)?);
-        Ok(u32::from_be_bytes(bytes) as usize)
+        self.read(|input| Some(input.try_get_u32().ok()? as usize))
     }
 
     /// Reads a field written by [`RowWriter::bytes`].
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], StoreError> {
-        let len = self.length()?;
-        self.take(len)
+        self.read(Decode::take_prefixed::<u32>)
     }
 
     pub(crate) fn string(&mut self) -> Result<String, StoreError> {
@@ -112,6 +113,11 @@ impl<'a> RowReader<'a> {
             self.tree,
             format!("{} unexpected trailing bytes", self.remaining.len()),
         ))
+    }
+
+    fn read<T>(&mut self, take: impl FnOnce(&mut &'a [u8]) -> Option<T>) -> Result<T, StoreError> {
+        take(&mut self.remaining)
+            .ok_or_else(|| corrupt_row(self.tree, "the value is truncated".to_owned()))
     }
 }
 

@@ -638,6 +638,7 @@ fn assert_newer_than_sources(binary: &Path) {
         "daemon/common/src",
         "daemon/protocol/src",
         "storage/src",
+        "storage/codec/src",
         "cluster/src",
         "cluster/history/src",
     ] {

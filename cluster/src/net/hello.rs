@@ -6,6 +6,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
+use tidings_codec::{Decode, Encode};
 
 use crate::proto::{Hello, Rejection};
 
@@ -38,10 +39,7 @@ pub(super) async fn initiate(connection: &Connection, own: &Hello) -> Result<Hel
         send.write_all(&encode(own)).await.map_err(malformed)?;
         send.finish().map_err(|_| HelloError::Malformed)?;
         let mut response = read(receive).await?;
-        if !response.has_remaining() {
-            return Err(HelloError::Malformed);
-        }
-        match response.get_u8() {
+        match response.try_get_u8().map_err(|_| HelloError::Malformed)? {
             0 => decode(&mut response).ok_or(HelloError::Malformed),
             code => Err(HelloError::Refused(
                 decode_rejection(code, &mut response).ok_or(HelloError::Malformed)?,
@@ -115,22 +113,22 @@ fn check_name(connection: &Connection, theirs: &Hello) -> Result<(), HelloError>
 
 fn encode(hello: &Hello) -> Bytes {
     let mut bytes = BytesMut::new();
-    put_string(&mut bytes, &hello.cluster);
+    bytes.put_prefixed::<u16>(&hello.cluster);
     bytes.put_u32(hello.protocol);
-    put_string(&mut bytes, &hello.name);
+    bytes.put_prefixed::<u16>(hello.name.as_bytes());
     bytes.put_u64(hello.generation);
-    put_string(&mut bytes, &hello.address.to_string());
+    bytes.put_prefixed::<u16>(hello.address.to_string());
     bytes.freeze()
 }
 
 /// Decodes a hello. Trailing bytes belong to a later version and are ignored.
 fn decode(buf: &mut Bytes) -> Option<Hello> {
     Some(Hello {
-        cluster: get_string(buf)?,
+        cluster: buf.take_string::<u16>()?,
         protocol: buf.try_get_u32().ok()?,
-        name: get_string(buf)?.into(),
+        name: buf.take_string::<u16>()?.into(),
         generation: buf.try_get_u64().ok()?,
-        address: get_string(buf)?.parse().ok()?,
+        address: buf.take_string::<u16>()?.parse().ok()?,
     })
 }
 
@@ -140,13 +138,13 @@ fn encode_rejection(refused: &Rejection) -> Vec<u8> {
         Rejection::WrongCluster => bytes.push(1),
         Rejection::VersionMismatch { ours, theirs } => {
             bytes.push(2);
-            bytes.extend(ours.to_be_bytes());
-            bytes.extend(theirs.to_be_bytes());
+            bytes.put_u32(*ours);
+            bytes.put_u32(*theirs);
         }
         Rejection::SelfDial => bytes.push(3),
-        Rejection::StaleGeneration { known: is_valid } => {
+        Rejection::StaleGeneration { known } => {
             bytes.push(4);
-            bytes.extend(is_valid.to_be_bytes());
+            bytes.put_u64(*known);
         }
         Rejection::NameTaken { address } => {
             bytes.push(5);
@@ -172,19 +170,6 @@ fn decode_rejection(code: u8, rest: &mut Bytes) -> Option<Rejection> {
         },
         _ => return None,
     })
-}
-
-fn put_string(bytes: &mut BytesMut, value: &str) {
-    bytes.put_u16(value.len() as u16);
-    bytes.put_slice(value.as_bytes());
-}
-
-fn get_string(buf: &mut Bytes) -> Option<String> {
-    let len = usize::from(buf.try_get_u16().ok()?);
-    if buf.len() < len {
-        return None;
-    }
-    String::from_utf8(buf.split_to(len).to_vec()).ok()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Stream kinds, and the length-prefixed framing used on streams.
 
 use bytes::{Buf, Bytes, BytesMut};
+use tidings_codec::Encode;
 
 /// First byte of a unidirectional stream of control frames.
 pub(super) const CONTROL_STREAM: u8 = 1;
@@ -62,8 +63,7 @@ impl FrameDecoder {
 /// Returns `frame` prefixed with its length.
 pub fn length_prefixed(frame: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(4 + frame.len());
-    bytes.extend_from_slice(&(frame.len() as u32).to_be_bytes());
-    bytes.extend_from_slice(frame);
+    bytes.put_prefixed::<u32>(frame);
     bytes.freeze()
 }
 

@@ -10,6 +10,7 @@
 use std::num::NonZeroU16;
 
 use bytes::{Buf, BufMut};
+use tidings_codec::{Decode, Encode};
 
 const TO_RELAY: u8 = 1;
 const FROM_RELAY: u8 = 2;
@@ -62,8 +63,8 @@ impl<'a> RelayFrame<'a> {
         let len = 3 + self.peer.len() + body_len;
         let mut frame = Vec::with_capacity(4 + len);
         frame.put_u32(len as u32);
-        frame.put_slice(&[hop, kind, self.peer.len() as u8]);
-        frame.put_slice(self.peer.as_bytes());
+        frame.put_slice(&[hop, kind]);
+        frame.put_prefixed::<u8>(self.peer);
         if let RelayBody::Packets {
             segment_size,
             bytes,
@@ -77,8 +78,8 @@ impl<'a> RelayFrame<'a> {
 
     /// Parses a frame without its length. Returns `None` if it is malformed or of a later version.
     pub(crate) fn decode(frame: &'a [u8]) -> Option<Self> {
-        let (&[hop, kind, name_len], rest) = frame.split_first_chunk()?;
-        let (peer, mut rest) = rest.split_at_checked(name_len.into())?;
+        let (&[hop, kind], mut rest) = frame.split_first_chunk()?;
+        let peer = rest.take_prefixed::<u8>()?;
         let hop = match hop {
             TO_RELAY => Hop::ToRelay,
             FROM_RELAY => Hop::FromRelay,

@@ -5,6 +5,7 @@
 //! kind must match their format exactly, without trailing bytes.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidings_codec::{Decode, Encode};
 
 use super::counters::{MAX_KEY_BYTES, MAX_PARTS};
 use super::{InterestChange, RoomKey, TtlAmount};
@@ -188,10 +189,9 @@ fn decode_delta(bytes: &mut Bytes) -> Option<ControlFrame> {
     let count = item_count(bytes.len(), 9, MAX_CHANGES_PER_FRAME)?;
     // The last change's sequence number must not overflow.
     from.checked_add(count as u64)?;
-    let changes = (0..count).map(|_| match (bytes.get_u8(), bytes.get_u64()) {
-        (0, room) => Some(InterestChange::Leave(RoomKey(room))),
-        (1, room) => Some(InterestChange::Join(RoomKey(room))),
-        _ => None,
+    let changes = (0..count).map(|_| match bytes.take_bool()? {
+        false => Some(InterestChange::Leave(RoomKey(bytes.get_u64()))),
+        true => Some(InterestChange::Join(RoomKey(bytes.get_u64()))),
     });
     let changes = changes.collect::<Option<_>>()?;
     Some(ControlFrame::Delta { from, changes })
@@ -224,11 +224,7 @@ fn entries<T>(bytes: &mut Bytes, entry: fn(&mut Bytes) -> Option<T>) -> Option<V
 }
 
 fn decode_report_entry(bytes: &mut Bytes) -> Option<ReportEntry> {
-    let needs_answer = match bytes.try_get_u8().ok()? {
-        0 => false,
-        1 => true,
-        _ => return None,
-    };
+    let needs_answer = bytes.take_bool()?;
     let (key, parts) = count(bytes)?;
     Some(ReportEntry {
         key,
@@ -239,8 +235,7 @@ fn decode_report_entry(bytes: &mut Bytes) -> Option<ReportEntry> {
 
 fn put_count(bytes: &mut BytesMut, key: &Bytes, parts: &[TtlAmount]) {
     debug_assert!(key.len() <= MAX_KEY_BYTES && parts.len() <= MAX_PARTS);
-    bytes.put_u16(key.len() as u16);
-    bytes.put_slice(key);
+    bytes.put_prefixed::<u16>(key);
     bytes.put_u8(parts.len() as u8);
     for (ttl_ms, amount) in parts {
         bytes.put_u32(*ttl_ms);
@@ -249,13 +244,9 @@ fn put_count(bytes: &mut BytesMut, key: &Bytes, parts: &[TtlAmount]) {
 }
 
 fn count(bytes: &mut Bytes) -> Option<(Bytes, Vec<TtlAmount>)> {
-    let length = usize::from(bytes.try_get_u16().ok()?);
-    if length > MAX_KEY_BYTES || length > bytes.len() {
-        return None;
-    }
-    let key = bytes.split_to(length);
+    let key = bytes.take_prefixed::<u16>()?;
     let count = usize::from(bytes.try_get_u8().ok()?);
-    if count > MAX_PARTS || count * 8 > bytes.len() {
+    if key.len() > MAX_KEY_BYTES || count > MAX_PARTS || count * 8 > bytes.len() {
         return None;
     }
     let parts = (0..count).map(|_| (bytes.get_u32(), bytes.get_u32()));

@@ -1,6 +1,5 @@
 //! Event types, from an emit request to the encoded frames that shards deliver.
 
-pub(crate) mod length_prefixed;
 mod room;
 
 use std::{
@@ -12,6 +11,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::{Buf, BufMut, Bytes};
 use serde_json::{json, value::RawValue};
+use tidings_codec::{Decode, Encode};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -22,7 +22,6 @@ use crate::{
     },
 };
 
-use length_prefixed::{put_list, take_each, take_list, take_string};
 pub use room::{InvalidRoomName, MAX_ROOM_NAME_BYTES, RoomName};
 
 /// Node-local id of a namespace.
@@ -313,10 +312,9 @@ impl Event {
     /// Appends the serialized event to `bytes`.
     pub(crate) fn write_to(&self, bytes: &mut impl BufMut) {
         bytes.put_u8(STORED_VERSION);
-        put_list(bytes, std::iter::once(self.name.as_bytes()));
-        put_list(bytes, self.args.iter().map(|arg| arg.get().as_bytes()));
-        let attachments = self.attachments.iter();
-        put_list(bytes, attachments.map(|attachment| &attachment[..]));
+        bytes.put_list(std::iter::once(&self.name));
+        bytes.put_list(self.args.iter().map(|arg| arg.get()));
+        bytes.put_list(self.attachments.iter());
     }
 
     /// Decodes the output of [`Event::to_bytes`]. Returns `None` if it is corrupt or has another
@@ -328,11 +326,11 @@ impl Event {
         }
         // The name is a list of one.
         rest.try_get_u32().ok().filter(|count| *count == 1)?;
-        let arg = |rest: &mut Bytes| RawValue::from_string(take_string(rest)?).ok();
+        let arg = |rest: &mut Bytes| RawValue::from_string(rest.take_string::<u32>()?).ok();
         Some(Self {
-            name: take_string(&mut rest)?,
-            args: take_each(&mut rest, arg)?,
-            attachments: take_list(&mut rest)?,
+            name: rest.take_string::<u32>()?,
+            args: rest.take_list(arg)?,
+            attachments: rest.take_list(Bytes::take_prefixed::<u32>)?,
         })
     }
 }

@@ -13,9 +13,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::BufMut;
 use sha2::{Digest, Sha256};
 
-use crate::codec::RowWriter;
+use crate::codec::{RowWriter, put_field};
 
 /// First line of every backup, with the format version.
 pub(super) const MAGIC: &[u8] = b"tidings-backup 1\n";
@@ -93,10 +94,10 @@ impl Encoder {
         *self.contents.rows.entry(tree.to_owned()).or_default() += rows.len() as u64;
         let mut body = RowWriter::new().string(tree).finish();
         for (key, value) in rows {
-            put_with_length(&mut body, length(key), key);
+            put_field(&mut body, key);
             match value {
-                Some(value) => put_with_length(&mut body, length(value), value),
-                None => put_with_length(&mut body, TOMBSTONE_LEN, &[]),
+                Some(value) => put_field(&mut body, value),
+                None => body.put_u32(TOMBSTONE_LEN),
             }
         }
         self.block(ROWS_BLOCK, &body)
@@ -123,7 +124,7 @@ impl Encoder {
     fn block(&mut self, kind: u8, body: &[u8]) -> Vec<u8> {
         let mut block = Vec::with_capacity(1 + 4 + body.len() + CHECKSUM_LEN);
         block.push(kind);
-        put_with_length(&mut block, length(body), body);
+        put_field(&mut block, body);
         self.hash_and_count(&block);
         let digest = self.hasher.clone().finalize();
         block.extend_from_slice(&digest[..CHECKSUM_LEN]);
@@ -135,13 +136,4 @@ impl Encoder {
         self.hasher.update(bytes);
         self.contents.bytes += bytes.len() as u64;
     }
-}
-
-fn put_with_length(to: &mut Vec<u8>, length: u32, bytes: &[u8]) {
-    to.extend_from_slice(&length.to_be_bytes());
-    to.extend_from_slice(bytes);
-}
-
-fn length(bytes: &[u8]) -> u32 {
-    u32::try_from(bytes.len()).expect("a block is far smaller than 4 GiB")
 }

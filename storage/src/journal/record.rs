@@ -6,6 +6,9 @@
 //! length (2 bytes), the value length (4 bytes, [`TOMBSTONE_LEN`] for a deletion), the key and the
 //! value.
 
+use bytes::{Buf, BufMut};
+use tidings_codec::Decode;
+
 use crate::codec::MAX_VALUE_BYTES;
 
 /// First bytes of every segment, which identify the file type.
@@ -56,8 +59,8 @@ pub(crate) fn put(to: &mut Vec<u8>, write: RowWrite<'_>) -> usize {
         .value
         .map_or(TOMBSTONE_LEN, |value| value.len() as u32);
     to.push(write.table);
-    to.extend_from_slice(&(write.key.len() as u16).to_be_bytes());
-    to.extend_from_slice(&length.to_be_bytes());
+    to.put_u16(write.key.len() as u16);
+    to.put_u32(length);
     to.extend_from_slice(write.key);
     let at = to.len();
     to.extend_from_slice(value);
@@ -98,20 +101,16 @@ fn checksum(length: [u8; 4], body: &[u8]) -> u32 {
 /// Iterator over the writes in a verified record body, each with the offset of its value. It stops
 /// at a malformed write, which only a bug can produce.
 pub(crate) struct WriteIter<'a> {
-    body: &'a [u8],
-    at: usize,
+    body_len: usize,
+    rest: &'a [u8],
 }
 
 impl<'a> WriteIter<'a> {
     pub(crate) fn new(body: &'a [u8]) -> Self {
-        Self { body, at: 0 }
-    }
-
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let end = self.at.checked_add(length)?;
-        let bytes = self.body.get(self.at..end)?;
-        self.at = end;
-        Some(bytes)
+        Self {
+            body_len: body.len(),
+            rest: body,
+        }
     }
 }
 
@@ -119,14 +118,14 @@ impl<'a> Iterator for WriteIter<'a> {
     type Item = (RowWrite<'a>, usize);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let &[table, a, b, c, d, e, f] = self.take(WRITE_HEADER_LEN)? else {
-            return None;
-        };
-        let key = self.take(usize::from(u16::from_be_bytes([a, b])))?;
-        let at = self.at;
-        let value = match u32::from_be_bytes([c, d, e, f]) {
+        let table = self.rest.try_get_u8().ok()?;
+        let key_len = self.rest.try_get_u16().ok()?;
+        let value_len = self.rest.try_get_u32().ok()?;
+        let key = self.rest.take_bytes(key_len.into())?;
+        let at = self.body_len - self.rest.len();
+        let value = match value_len {
             TOMBSTONE_LEN => None,
-            length => Some(self.take(length as usize)?),
+            len => Some(self.rest.take_bytes(len as usize)?),
         };
         Some((RowWrite { table, key, value }, at))
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::ids::MAX_SEQ;
-use super::wire::{WireField, WireReader};
+use super::wire::WireField;
 use super::{Entry, EpochAssignment, EpochId, LogWrite, Membership, Position, SlotNo, StoredSlot};
 
 /// First byte of every value. Version 1 predates clustering.
@@ -261,13 +261,13 @@ fn encode<T: WireField>(value: &T) -> Vec<u8> {
 }
 
 fn decode<T: WireField>(row: Vec<u8>) -> Result<T, Corruption> {
-    let mut input = WireReader(row.into());
+    let mut input = Bytes::from(row);
     match u8::read_from(&mut input) {
         Some(FORMAT_VERSION) => {}
         Some(other) => return Err(Corruption::UnknownVersion(other)),
         None => return Err(Corruption::Malformed),
     }
-    let value = T::read_from(&mut input).filter(|_| input.0.is_empty());
+    let value = T::read_from(&mut input).filter(|_| input.is_empty());
     value.ok_or(Corruption::Malformed)
 }
 

@@ -9,8 +9,8 @@ mod fields;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{SlotMessage, SlotNo, SlotRequest, SlotResponse};
+pub(super) use fields::WireField;
 use fields::kinds;
-pub(super) use fields::{WireField, WireReader};
 
 /// Error for bytes that are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,13 +89,12 @@ impl SlotMessage {
 
     /// Decodes a message and its slot. Returns `None` for a kind from a later version. Byte strings
     /// in the result share the input's buffer.
-    pub(crate) fn decode(bytes: Bytes) -> Result<Option<(SlotNo, Self)>, DecodeError> {
-        let mut input = WireReader(bytes);
+    pub(crate) fn decode(mut input: Bytes) -> Result<Option<(SlotNo, Self)>, DecodeError> {
         let head = u8::read_from(&mut input).zip(u8::read_from(&mut input));
         let (slot, kind) = head.ok_or(DecodeError { kind: 0 })?;
         match Self::take_kind(kind, &mut input) {
             None => Ok(None),
-            Some(Some(message)) if input.0.is_empty() => Ok(Some((slot, message))),
+            Some(Some(message)) if input.is_empty() => Ok(Some((slot, message))),
             Some(_) => Err(DecodeError { kind }),
         }
     }

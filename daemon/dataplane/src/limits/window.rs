@@ -12,6 +12,8 @@
 
 use std::time::Duration;
 
+use bytes::{Buf, BufMut};
+
 /// Length of the window.
 pub const WINDOW_MS: u64 = 60_000;
 /// Length of one slice, which is the granularity of expiry.
@@ -129,9 +131,9 @@ impl SlidingWindow {
         let mut bytes = Vec::with_capacity(1 + self.slices.len() * SLICE_BYTES);
         bytes.push(FORMAT_VERSION);
         for slice in &self.slices {
-            bytes.extend_from_slice(&slice.start_ms.to_be_bytes());
-            bytes.extend_from_slice(&slice.span_ms.to_be_bytes());
-            bytes.extend_from_slice(&slice.hits.to_be_bytes());
+            bytes.put_u64(slice.start_ms);
+            bytes.put_u16(slice.span_ms);
+            bytes.put_u32(slice.hits);
         }
         bytes
     }
@@ -262,13 +264,11 @@ impl Slice {
         self.last_ms() + WINDOW_MS
     }
 
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (start, rest) = bytes.split_first_chunk()?;
-        let (span, rest) = rest.split_first_chunk()?;
+    fn from_bytes(mut bytes: &[u8]) -> Option<Self> {
         let slice = Self {
-            start_ms: u64::from_be_bytes(*start),
-            span_ms: u16::from_be_bytes(*span),
-            hits: u32::from_be_bytes(rest.try_into().ok()?),
+            start_ms: bytes.try_get_u64().ok()?,
+            span_ms: bytes.try_get_u16().ok()?,
+            hits: bytes.try_get_u32().ok()?,
         };
         // Far from overflow, so that no arithmetic on a stored time needs a check.
         let sane = slice.start_ms < u64::MAX / 2 && u64::from(slice.span_ms) < SLICE_MS;

@@ -4,11 +4,9 @@
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use tidings_codec::{Decode, Encode};
 
-use crate::{
-    event::length_prefixed::{put, put_list, take, take_string, take_strings},
-    event::{EmitRequest, Event},
-};
+use crate::event::{EmitRequest, Event};
 
 /// Format version, the first byte of a frame.
 const VERSION: u8 = 1;
@@ -70,15 +68,14 @@ pub(crate) fn encode(
         bytes.put_u64(call.id);
         bytes.put_u64(call.timeout.as_millis() as u64);
     }
-    put(&mut bytes, request.namespace.as_bytes());
-    put(&mut bytes, id.as_bytes());
-    for list in [&request.rooms, &request.except] {
-        put_list(&mut bytes, list.iter().map(String::as_bytes));
-    }
+    bytes.put_prefixed::<u32>(&request.namespace);
+    bytes.put_prefixed::<u32>(id);
+    bytes.put_list(request.rooms.iter());
+    bytes.put_list(request.except.iter());
     bytes.put_u32(event_len as u32);
     request.event.write_to(&mut bytes);
     for dependency in after {
-        put(&mut bytes, &dependency.room);
+        bytes.put_prefixed::<u32>(&dependency.room);
         bytes.put_u64(dependency.seq);
     }
     bytes
@@ -102,17 +99,17 @@ fn read(rest: &mut Bytes) -> Option<ForwardedEmit> {
         }),
     };
     let request = EmitRequest {
-        namespace: take_string(rest)?,
-        id: Some(take_string(rest)?),
-        rooms: take_strings(rest)?,
-        except: take_strings(rest)?,
-        event: Event::from_bytes(&take(rest)?)?,
+        namespace: rest.take_string::<u32>()?,
+        id: Some(rest.take_string::<u32>()?),
+        rooms: rest.take_list(Bytes::take_string::<u32>)?,
+        except: rest.take_list(Bytes::take_string::<u32>)?,
+        event: Event::from_bytes(&rest.take_prefixed::<u32>()?)?,
         volatile: flags & FLAG_VOLATILE != 0,
         local: true,
     };
     let mut after = Vec::new();
     while rest.has_remaining() {
-        let room = take(rest)?;
+        let room = rest.take_prefixed::<u32>()?;
         let seq = rest.try_get_u64().ok()?;
         after.push(Dependency { room, seq });
     }

@@ -1,11 +1,9 @@
 //! PURE: log format of an event, together with its excluded rooms.
 
 use bytes::Bytes;
+use tidings_codec::{Decode, Encode};
 
-use crate::{
-    event::Event,
-    event::length_prefixed::{put_list, take_strings},
-};
+use crate::event::Event;
 
 /// An event as stored in the log.
 #[derive(Clone, Debug)]
@@ -29,7 +27,7 @@ impl LoggedEvent {
         event: &Event,
     ) -> Bytes {
         let mut bytes = Vec::new();
-        put_list(&mut bytes, except.map(str::as_bytes));
+        bytes.put_list(except);
         event.write_to(&mut bytes);
         bytes.into()
     }
@@ -37,7 +35,9 @@ impl LoggedEvent {
     /// Decodes the output of `encode`. Attachments share the input's buffer.
     pub fn decode(bytes: &Bytes) -> Result<Self, EventDecodeError> {
         let mut rest = bytes.clone();
-        let except = take_strings(&mut rest).ok_or(EventDecodeError)?;
+        let except = rest
+            .take_list(Bytes::take_string::<u32>)
+            .ok_or(EventDecodeError)?;
         let event = Event::from_bytes(&rest).ok_or(EventDecodeError)?;
         Ok(Self { except, event })
     }

@@ -1,10 +1,10 @@
 //! Messages between linked servers, on the same node or on different ones.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use tidings_codec::{Decode, Encode};
 
 use super::Relay;
 use crate::{
-    event::length_prefixed::{into_string, put_list, take_list},
     hub::LocalNode,
     linked_servers::{LinkedServers, message::ToServer},
 };
@@ -38,14 +38,15 @@ impl ServerMessage {
         bytes.put_u8(MESSAGE_TAG);
         bytes.put_u8(u8::from(self.body.is_some()));
         let parts = [self.from.as_bytes(), to.as_bytes(), body];
-        put_list(&mut bytes, parts.into_iter());
+        bytes.put_list(parts.into_iter());
         bytes.freeze()
     }
 
     fn decode(bytes: &Bytes) -> Option<Self> {
         let has_body = *bytes.get(1)? != 0;
-        let parts = take_list(&mut bytes.slice(2..))?;
+        let parts = bytes.slice(2..).take_list(Bytes::take_prefixed::<u32>)?;
         let [from, to, body] = <[Bytes; 3]>::try_from(parts).ok()?;
+        let into_string = |part: Bytes| String::from_utf8(part.into()).ok();
         Some(Self {
             from: into_string(from)?,
             to: into_string(to).map(|to| Some(to).filter(|to| !to.is_empty()))?,

@@ -2,12 +2,10 @@
 //! response.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidings_codec::{Decode, Encode};
 
 use super::rpc::encode;
-use crate::{
-    event::length_prefixed::{put, take, take_string},
-    protocol::poll_response::Rejection,
-};
+use crate::protocol::poll_response::Rejection;
 
 /// First byte of a request. RPC requests are JSON, which starts with neither tag.
 const POLL_TAG: u8 = 1;
@@ -35,7 +33,7 @@ impl ProxiedRequest {
         let mut bytes = BytesMut::with_capacity(len);
         bytes.put_u8(if body.is_some() { POST_TAG } else { POLL_TAG });
         for part in [Some(self.sid.as_bytes()), body].into_iter().flatten() {
-            put(&mut bytes, part);
+            bytes.put_prefixed::<u32>(part);
         }
         bytes.freeze()
     }
@@ -49,10 +47,10 @@ impl ProxiedRequest {
     pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
         let kind = rest.try_get_u8().ok()?;
-        let sid = take_string(&mut rest)?;
+        let sid = rest.take_string::<u32>()?;
         let body = match kind {
             POLL_TAG => None,
-            POST_TAG => Some(take(&mut rest)?),
+            POST_TAG => Some(rest.take_prefixed::<u32>()?),
             _ => return None,
         };
         rest.is_empty().then_some(Self { sid, body })

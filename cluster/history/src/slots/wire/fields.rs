@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tidings_codec::{Decode, Encode};
 
 use crate::slots::ids::MAX_SEQ;
 use crate::slots::message::{HeldSlot, HoldingsReport, RosterPromise};
@@ -16,16 +17,13 @@ use crate::slots::{
     SnapshotKey, StoredRecord,
 };
 
-/// The input that remains to be decoded.
-pub(in crate::slots) struct WireReader(pub(in crate::slots) Bytes);
-
 /// A value with a wire encoding.
 pub(in crate::slots) trait WireField: Sized {
     /// Lower bound on the encoded size, used to validate list lengths.
     const MIN_ENCODED_LEN: usize = 1;
 
     fn write_to(&self, out: &mut BytesMut);
-    fn read_from(input: &mut WireReader) -> Option<Self>;
+    fn read_from(input: &mut Bytes) -> Option<Self>;
 }
 
 impl WireField for u8 {
@@ -33,8 +31,8 @@ impl WireField for u8 {
         out.put_u8(*self);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
-        input.0.try_get_u8().ok()
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        input.try_get_u8().ok()
     }
 }
 
@@ -45,8 +43,8 @@ impl WireField for u32 {
         out.put_u32(*self);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
-        input.0.try_get_u32().ok()
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        input.try_get_u32().ok()
     }
 }
 
@@ -58,8 +56,8 @@ impl WireField for u64 {
     }
 
     /// Rejects values above `MAX_SEQ`, so that sums of counters cannot overflow.
-    fn read_from(input: &mut WireReader) -> Option<Self> {
-        let number = input.0.try_get_u64().ok()?;
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        let number = input.try_get_u64().ok()?;
         (number <= MAX_SEQ).then_some(number)
     }
 }
@@ -74,8 +72,8 @@ impl WireField for OpaqueU64 {
         out.put_u64(self.0);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
-        input.0.try_get_u64().ok().map(Self)
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        input.try_get_u64().ok().map(Self)
     }
 }
 
@@ -84,12 +82,8 @@ impl WireField for bool {
         out.put_u8((*self).into());
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
-        match u8::read_from(input)? {
-            0 => Some(false),
-            1 => Some(true),
-            _ => None,
-        }
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        input.take_bool()
     }
 }
 
@@ -97,13 +91,11 @@ impl WireField for Bytes {
     const MIN_ENCODED_LEN: usize = 4;
 
     fn write_to(&self, out: &mut BytesMut) {
-        out.put_u32(self.len() as u32);
-        out.put_slice(self);
+        out.put_prefixed::<u32>(self);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
-        let length = input.0.try_get_u32().ok()? as usize;
-        (length <= input.0.len()).then(|| input.0.split_to(length))
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        input.take_prefixed::<u32>()
     }
 }
 
@@ -115,7 +107,7 @@ impl<T: WireField> WireField for Option<T> {
         }
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         match bool::read_from(input)? {
             true => T::read_from(input).map(Some),
             false => Some(None),
@@ -130,9 +122,9 @@ impl<T: WireField> WireField for Vec<T> {
     }
 
     /// Rejects a count that the remaining input cannot hold, before allocating.
-    fn read_from(input: &mut WireReader) -> Option<Self> {
-        let count = input.0.try_get_u32().ok()? as usize;
-        if count > input.0.len() / T::MIN_ENCODED_LEN {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
+        let count = input.try_get_u32().ok()? as usize;
+        if count > input.len() / T::MIN_ENCODED_LEN {
             return None;
         }
         (0..count).map(|_| T::read_from(input)).collect()
@@ -147,7 +139,7 @@ impl<A: WireField, B: WireField> WireField for (A, B) {
         self.1.write_to(out);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         Some((A::read_from(input)?, B::read_from(input)?))
     }
 }
@@ -161,7 +153,7 @@ impl<A: WireField, B: WireField, C: WireField> WireField for (A, B, C) {
         self.2.write_to(out);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         Some((
             A::read_from(input)?,
             B::read_from(input)?,
@@ -180,7 +172,7 @@ impl<K: WireField + Ord, V: WireField> WireField for BTreeMap<K, V> {
     }
 
     /// Requires strictly ascending keys, so that a map has one encoding.
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         let pairs = Vec::<(K, V)>::read_from(input)?;
         let rises = pairs.windows(2).all(|pair| pair[0].0 < pair[1].0);
         rises.then(|| pairs.into_iter().collect())
@@ -194,7 +186,7 @@ impl<T: WireField + Ord> WireField for BTreeSet<T> {
     }
 
     /// Requires strictly ascending values, so that a set has one encoding.
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         let values = Vec::<T>::read_from(input)?;
         let ascends = values.is_sorted_by(|a, b| a < b);
         ascends.then(|| values.into_iter().collect())
@@ -208,7 +200,7 @@ impl<T: WireField> WireField for Arc<T> {
         T::write_to(self, out);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         T::read_from(input).map(Arc::new)
     }
 }
@@ -224,7 +216,7 @@ macro_rules! fields {
                 $(self.$field.write_to(out);)*
             }
 
-            fn read_from(input: &mut WireReader) -> Option<Self> {
+            fn read_from(input: &mut Bytes) -> Option<Self> {
                 Some(Self { $($field: WireField::read_from(input)?),* })
             }
         }
@@ -246,10 +238,10 @@ macro_rules! kinds {
         $(impl $of {
             /// Decodes a variant. Returns `None` for an unknown kind, and `Some(None)` for
             /// malformed fields.
-            fn take_kind(kind: u8, input: &mut WireReader) -> Option<Option<Self>> {
+            fn take_kind(kind: u8, input: &mut Bytes) -> Option<Option<Self>> {
                 match kind {
                     $($kind => {
-                        let take = |_input: &mut WireReader| {
+                        let take = |_input: &mut Bytes| {
                             $(let $field = WireField::read_from(_input)?;)*
                             Some(Self::$name { $($field),* })
                         };
@@ -270,7 +262,7 @@ macro_rules! kinds {
                 }
             }
 
-            fn read_from(input: &mut WireReader) -> Option<Self> {
+            fn read_from(input: &mut Bytes) -> Option<Self> {
                 let kind = u8::read_from(input)?;
                 Self::take_kind(kind, input)?
             }
@@ -326,7 +318,7 @@ impl WireField for NodeId {
         OpaqueU64(self.0).write_to(out);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         OpaqueU64::read_from(input).map(|name| Self(name.0))
     }
 }
@@ -339,7 +331,7 @@ impl WireField for EpochId {
         OpaqueU64(self.random).write_to(out);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         let (counter, OpaqueU64(random)) = WireField::read_from(input)?;
         Some(Self { counter, random })
     }
@@ -352,7 +344,7 @@ impl WireField for RosterId {
         (self.lineage, self.version).write_to(out);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         let (lineage, version) = WireField::read_from(input)?;
         (lineage < Self::LINEAGE_LIMIT).then_some(Self { lineage, version })
     }
@@ -372,7 +364,7 @@ impl WireField for QuorumBasis {
         });
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         let number = u64::read_from(input)?;
         let Some(id) = number.checked_sub(AGREED_FLAG) else {
             return Some(Self::Provisional(number));
@@ -389,7 +381,7 @@ impl WireField for RecordOwner {
         OpaqueU64(self.connection).write_to(out);
     }
 
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         let (node, OpaqueU64(boot), OpaqueU64(connection)) = WireField::read_from(input)?;
         Some(Self {
             node,
@@ -406,7 +398,7 @@ impl WireField for EpochChain {
 
     /// Requires ascending epochs whose start numbers are at least 1 and never decrease. All chain
     /// arithmetic relies on that.
-    fn read_from(input: &mut WireReader) -> Option<Self> {
+    fn read_from(input: &mut Bytes) -> Option<Self> {
         let epochs = Vec::<(EpochId, u64)>::read_from(input)?;
         let rises = |pair: &[(EpochId, u64)]| pair[0].0 < pair[1].0 && pair[0].1 <= pair[1].1;
         let valid = epochs.first().is_none_or(|first| first.1 > 0);
