@@ -73,9 +73,9 @@ pub const UNAVAILABLE_REASON: Option<UriError> = None;
 /// Return type of MongoDB operations.
 type Reply<'a, T, E = MongoError> = BoxFuture<'a, Result<T, E>>;
 
-/// Fraction of the connection pool available to ordinary operations, as numerator and denominator.
-/// The rest is reserved for priority operations, which must not queue behind client load.
-const POOL_SHARE: (usize, usize) = (4, 5);
+/// Percentage of the connection pool available to ordinary operations. The rest is reserved for
+/// priority operations, which must not queue behind client load.
+const POOL_SHARE_PERCENT: usize = 80;
 
 /// Pool size used when the connection string asks for an unbounded pool.
 const UNBOUNDED_POOL_SIZE: u32 = 512;
@@ -230,7 +230,7 @@ impl Mongo {
                 let (client, pool) = connect(&inner.config).await?;
                 let max_concurrent = inner
                     .max_concurrent
-                    .get_or_init(|| (pool * POOL_SHARE.0 / POOL_SHARE.1).max(1));
+                    .get_or_init(|| (pool * POOL_SHARE_PERCENT / 100).max(1));
                 inner.permits.add_permits(*max_concurrent);
                 Ok::<_, MongoError>(client)
             });

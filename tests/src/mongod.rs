@@ -36,8 +36,10 @@ const LISTENING_LOG_LINE: &str = "Waiting for connections";
 
 const REPLICA_SET_NAME: &str = "rs0";
 
-/// Name and password of the superuser on servers that require authentication.
-const ROOT_CREDENTIALS: (&str, &str) = ("root", "root-password");
+/// Name of the superuser on servers that require authentication.
+const ROOT_USER: &str = "root";
+/// Password of [`ROOT_USER`].
+const ROOT_PASSWORD: &str = "root-password";
 
 /// File names of the TLS certificate and CA, next to the data directory.
 const CERTIFICATE_FILE: &str = "server.pem";
@@ -220,8 +222,7 @@ impl Mongod {
             ..kind
         })
         .await;
-        let (root, password) = ROOT_CREDENTIALS;
-        let create = doc! { "createUser": root, "pwd": password, "roles": ["root"] };
+        let create = doc! { "createUser": ROOT_USER, "pwd": ROOT_PASSWORD, "roles": ["root"] };
         // MongoDB's localhost exception allows creating the first user without credentials.
         let first = client(&mongod.uri("")).await;
         let result = first.database("admin").run_command(create).await;
@@ -314,9 +315,8 @@ impl Mongod {
     }
 
     fn uri_authority(&self) -> String {
-        let (root, password) = ROOT_CREDENTIALS;
         match self.kind.requires_auth {
-            true => format!("{root}:{password}@127.0.0.1:{}", self.port),
+            true => format!("{ROOT_USER}:{ROOT_PASSWORD}@127.0.0.1:{}", self.port),
             false => self.address(),
         }
     }

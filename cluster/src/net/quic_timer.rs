@@ -27,12 +27,13 @@ use tokio::{
 
 use super::udp_socket::register_fd;
 
-/// Minimum and maximum slack by which a timer may fire late.
-///
-/// While packets arrive less than the maximum apart, the slack is a quarter of the timeout, clamped
-/// to this range. Otherwise it is the minimum, because the peer would count a late acknowledgement
-/// as round-trip time.
-const TIMER_SLACK: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(8));
+/// Minimum slack by which a timer may fire late. It applies while packets are sparse, because the
+/// peer would count a late acknowledgement as round-trip time.
+const MIN_TIMER_SLACK: Duration = Duration::from_millis(1);
+
+/// Maximum slack. While packets arrive less than this apart, the slack is a quarter of the timeout,
+/// clamped between the minimum and the maximum.
+const MAX_TIMER_SLACK: Duration = Duration::from_millis(8);
 
 /// Maximum number of `timerfd`s. Each takes a file descriptor and unauthenticated hosts can open
 /// connections, so further connections use tokio's timers.
@@ -160,10 +161,10 @@ impl Schedule {
     fn rearm_at(&mut self, now: Instant) -> Option<Instant> {
         let left = self.deadline.saturating_duration_since(now);
         let slack = match self.polled_at.replace(now) {
-            Some(polled_at) if now < polled_at + TIMER_SLACK.1 => {
-                (left / 4).clamp(TIMER_SLACK.0, TIMER_SLACK.1)
+            Some(polled_at) if now < polled_at + MAX_TIMER_SLACK => {
+                (left / 4).clamp(MIN_TIMER_SLACK, MAX_TIMER_SLACK)
             }
-            _ => TIMER_SLACK.0,
+            _ => MIN_TIMER_SLACK,
         };
         let fire_by = *self.fire_by.get_or_insert(self.deadline + slack);
         let can_stay_armed = |armed_at: Instant| now + left / 2 < armed_at && armed_at <= fire_by;

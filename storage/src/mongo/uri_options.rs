@@ -10,9 +10,11 @@ use super::UriError;
 /// Smallest pool with which streams and sessions do not starve each other: a change stream holds a
 /// connection while it waits.
 const MIN_POOL_SIZE: u64 = 10;
-/// Allowed range of `heartbeatFrequencyMS`: from the specification's minimum to its default. After
-/// an election, the new primary may be unknown for that long.
-const HEARTBEAT_RANGE_MS: (u64, u64) = (500, 10_000);
+/// Minimum `heartbeatFrequencyMS`, from the specification.
+const MIN_HEARTBEAT_MS: u64 = 500;
+/// Maximum `heartbeatFrequencyMS`: the specification's default. After an election, the new primary
+/// may be unknown for that long.
+const MAX_HEARTBEAT_MS: u64 = 10_000;
 
 /// A connection string as passed to the driver, with warnings about changed options.
 pub(super) struct SanitizedUri {
@@ -139,9 +141,9 @@ fn policy_for(key: &str, value: &str) -> OptionPolicy {
         ) => Refuse("certificate revocation is not checked"),
         ("maxpoolsize", _, Ok(1..MIN_POOL_SIZE)) => Clamp(MIN_POOL_SIZE),
         ("heartbeatfrequencyms", _, Ok(ms))
-            if !(HEARTBEAT_RANGE_MS.0..=HEARTBEAT_RANGE_MS.1).contains(&ms) =>
+            if !(MIN_HEARTBEAT_MS..=MAX_HEARTBEAT_MS).contains(&ms) =>
         {
-            Clamp(ms.clamp(HEARTBEAT_RANGE_MS.0, HEARTBEAT_RANGE_MS.1))
+            Clamp(ms.clamp(MIN_HEARTBEAT_MS, MAX_HEARTBEAT_MS))
         }
         (
             "timeoutms" | "sockettimeoutms" | "waitqueuetimeoutms" | "wtimeoutms" | "maxtimems",

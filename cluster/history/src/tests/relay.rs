@@ -1,13 +1,13 @@
 //! A UDP relay in front of a node, for simulating partitions.
 
 use std::collections::{HashMap, HashSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
 use tokio::net::UdpSocket;
 
 const MAX_PACKET_BYTES: usize = 64 << 10;
-const LOOPBACK: ([u8; 4], u16) = ([127, 0, 0, 1], 0);
+const LOOPBACK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Forwards packets to and from a node, except those of blocked peers.
 pub(super) struct UdpRelay {
@@ -18,7 +18,7 @@ pub(super) struct UdpRelay {
 
 impl UdpRelay {
     pub(super) async fn start(target: SocketAddr) -> Arc<Self> {
-        let socket = UdpSocket::bind(SocketAddr::from(LOOPBACK)).await.unwrap();
+        let socket = UdpSocket::bind(LOOPBACK).await.unwrap();
         let blocked = Mutex::default();
         let relay = Arc::new(Self {
             socket,
@@ -55,7 +55,7 @@ impl UdpRelay {
             let upstream = match upstreams.get(&from) {
                 Some(upstream) => upstream.clone(),
                 None => {
-                    let upstream = UdpSocket::bind(SocketAddr::from(LOOPBACK)).await.unwrap();
+                    let upstream = UdpSocket::bind(LOOPBACK).await.unwrap();
                     upstream.connect(self.target).await.unwrap();
                     let upstream = Arc::new(upstream);
                     tokio::spawn(self.clone().forward_replies(upstream.clone(), from));
