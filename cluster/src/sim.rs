@@ -26,10 +26,10 @@ mod world;
 use tidings_test_support::sim::{SimRng, run_seeds, seeds};
 
 use crate::proto::Rules;
-use world::{FaultMode, Seen, World};
+use world::{FaultMode, SimStats, World};
 
 /// Runs the world of one seed to completion.
-fn run(seed: u64, rules: Rules) -> Result<Seen, String> {
+fn run(seed: u64, rules: Rules) -> Result<SimStats, String> {
     let kind = FaultMode::ALL[(seed % 4) as usize];
     let mut world = World::new(SimRng::new(seed), kind, rules);
     world.run()?;
@@ -40,7 +40,7 @@ fn run(seed: u64, rules: Rules) -> Result<Seen, String> {
 fn simulated_clusters_converge() {
     let seeds = seeds(1000);
     let is_many = seeds.clone().count() >= 200;
-    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), Seen::add);
+    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), SimStats::add);
     println!("{stats:?}");
     if is_many {
         stats.assert_all_happened();

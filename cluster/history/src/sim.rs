@@ -30,21 +30,21 @@ mod world;
 
 use crate::slots::Rules;
 use tidings_test_support::sim::{SimRng, run_seeds, seeds};
-use world::{FaultProfile, FaultRates, Seen, World};
+use world::{FaultProfile, FaultRates, SimStats, World};
 
 /// Runs one world with the default fault rates.
-fn run(seed: u64, rules: Rules) -> Result<Seen, String> {
+fn run(seed: u64, rules: Rules) -> Result<SimStats, String> {
     run_with(seed, SimRng::new(seed), FaultRates::default(), rules)
 }
 
 /// Runs one world with fault rates drawn from the seed (swarm testing).
-fn run_swarm(seed: u64, rules: Rules) -> Result<Seen, String> {
+fn run_swarm(seed: u64, rules: Rules) -> Result<SimStats, String> {
     let mut rng = SimRng::new(seed);
     let rates = FaultRates::random(&mut rng);
     run_with(seed, rng, rates, rules)
 }
 
-fn run_with(seed: u64, rng: SimRng, rates: FaultRates, rules: Rules) -> Result<Seen, String> {
+fn run_with(seed: u64, rng: SimRng, rates: FaultRates, rules: Rules) -> Result<SimStats, String> {
     let kind = FaultProfile::ALL[(seed % FaultProfile::ALL.len() as u64) as usize];
     let label = format!("{kind:?}, {rates:?}");
     let mut world = World::new(rng, kind, rates, rules);
@@ -57,7 +57,7 @@ fn invariants_hold_with_random_fault_rates() {
     run_seeds(
         seeds(300),
         |seed| run_swarm(seed, Rules::default()),
-        Seen::add,
+        SimStats::add,
     );
 }
 
@@ -65,7 +65,7 @@ fn invariants_hold_with_random_fault_rates() {
 fn invariants_hold_with_default_fault_rates() {
     let seeds = seeds(300);
     let is_full_run = seeds.clone().count() >= 300;
-    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), Seen::add);
+    let stats = run_seeds(seeds, |seed| run(seed, Rules::default()), SimStats::add);
     println!("{stats:?}");
     if is_full_run {
         stats.assert_all_happened();

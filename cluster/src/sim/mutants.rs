@@ -7,7 +7,7 @@ use crate::proto::{Rule, Rules};
 const MAX_SEEDS: u64 = 3000;
 
 /// Returns the first seed that fails without `rule`, and the failure.
-fn missed(rule: Rule) -> Option<(u64, String)> {
+fn find_failure(rule: Rule) -> Option<(u64, String)> {
     let failed = |seed| Some((seed, run(seed, Rules::without(rule)).err()?));
     (1..=MAX_SEEDS).find_map(failed)
 }
@@ -17,9 +17,9 @@ macro_rules! mutation_tests {
         $(
             #[test]
             fn $name() {
-                let missed = missed(Rule::$rule);
-                println!("{:?}: {missed:?}", Rule::$rule);
-                assert!(missed.is_some(), "all {MAX_SEEDS} seeds pass without {:?}", Rule::$rule);
+                let failure = find_failure(Rule::$rule);
+                println!("{:?}: {failure:?}", Rule::$rule);
+                assert!(failure.is_some(), "all {MAX_SEEDS} seeds pass without {:?}", Rule::$rule);
             }
         )*
     };

@@ -15,7 +15,7 @@ use tidings_test_support::sim::SimRng;
 use crate::proto::{LinkId, Rules};
 use host::Host;
 use link::SimLink;
-pub(super) use stats::Seen;
+pub(super) use stats::SimStats;
 
 /// Duration of the fault injection phase.
 const FAULT_PHASE_MS: u64 = 12_000;
@@ -88,7 +88,7 @@ pub(super) struct World {
     /// Percentage of the randomly drawn faults that are injected.
     fault_percent: u64,
     faults_stopped: bool,
-    pub(super) stats: Seen,
+    pub(super) stats: SimStats,
 }
 
 type CheckResult = Result<(), String>;
@@ -112,7 +112,7 @@ impl World {
             failure_timeout_ms: 1500 + rng.below(2000),
             fault_percent: *rng.pick(&[50, 25, 10]),
             faults_stopped: false,
-            stats: Seen::default(),
+            stats: SimStats::default(),
             rng,
         };
         for host in 0..hosts {
@@ -136,9 +136,9 @@ impl World {
             }
             self.run_until(self.now_ms + 250)?;
         }
-        self.stats.quiet_ms = self
+        self.stats.max_convergence_ms = self
             .stats
-            .quiet_ms
+            .max_convergence_ms
             .max(CONVERGENCE_TIMEOUT_MS - (deadline_ms - self.now_ms));
         // The cluster must stay converged.
         self.run_until(self.now_ms + 1500)?;

@@ -45,28 +45,28 @@ impl SimRng {
     }
 }
 
-/// Defines a struct with one counter for each named simulation event.
+/// Defines `SimStats`, a struct with one counter for each named simulation event.
 #[macro_export]
 macro_rules! sim_stats {
-    ($visible:vis, more than $least:literal: $($what:ident)*) => {
+    ($vis:vis, more than $threshold:literal: $($event:ident)*) => {
         #[derive(Clone, Debug, Default)]
-        $visible struct Seen {
-            $($visible $what: u64,)*
+        $vis struct SimStats {
+            $($vis $event: u64,)*
             /// Longest time that a run took to converge.
-            pub(super) quiet_ms: u64,
+            pub(super) max_convergence_ms: u64,
         }
 
-        impl Seen {
-            $visible fn add(&mut self, other: &Self) {
-                $(self.$what += other.$what;)*
-                self.quiet_ms = self.quiet_ms.max(other.quiet_ms);
+        impl SimStats {
+            $vis fn add(&mut self, other: &Self) {
+                $(self.$event += other.$event;)*
+                self.max_convergence_ms = self.max_convergence_ms.max(other.max_convergence_ms);
             }
 
             /// Asserts that every event occurred often enough. A simulation in which nothing
             /// happens proves nothing.
-            $visible fn assert_all_happened(&self) {
-                let counts = [$(self.$what),*];
-                assert!(counts.into_iter().all(|count| count > $least), "{self:?}");
+            $vis fn assert_all_happened(&self) {
+                let counts = [$(self.$event),*];
+                assert!(counts.into_iter().all(|count| count > $threshold), "{self:?}");
             }
         }
     };

@@ -4,11 +4,11 @@
 //! return after their removal, are cloned, and are forgotten. Links also fail in one direction.
 
 use super::scenarios::assert_rule_required;
-use super::world::{FaultProfile, FaultRates, SeenElastic, World};
+use super::world::{ElasticStats, FaultProfile, FaultRates, World};
 use crate::slots::{Rule, Rules, SlotMessage};
 use tidings_test_support::sim::{SimRng, run_seeds, seeds};
 
-fn run(seed: u64) -> Result<SeenElastic, String> {
+fn run(seed: u64) -> Result<ElasticStats, String> {
     let mut rng = SimRng::new(seed);
     let kind = FaultProfile::ALL[(seed % FaultProfile::ALL.len() as u64) as usize];
     let rates = FaultRates::random_elastic(&mut rng, kind);
@@ -22,7 +22,7 @@ fn run(seed: u64) -> Result<SeenElastic, String> {
 fn invariants_hold_under_membership_changes() {
     let seeds = seeds(200);
     let is_full_run = seeds.clone().count() >= 200;
-    let stats = run_seeds(seeds, run, SeenElastic::add);
+    let stats = run_seeds(seeds, run, ElasticStats::add);
     println!("{stats:?}");
     if is_full_run {
         stats.assert_all_happened();

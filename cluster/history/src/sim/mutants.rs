@@ -9,7 +9,7 @@
 //! `BothPositionsOnBranch` fails only because disabling it also removes the positions that
 //! `NotAheadOfFeed` checks.
 
-use super::world::Seen;
+use super::world::SimStats;
 use super::{run, run_swarm};
 use crate::slots::{Rule, Rules};
 
@@ -17,22 +17,22 @@ use crate::slots::{Rule, Rules};
 const MAX_SEARCH_SEEDS: u64 = 1500;
 
 /// Returns a seed that fails without `rule`, and the failure. Tries `known_seed` first.
-fn missed(rule: Rule, known_seed: u64, run: RunFn) -> Option<(u64, String)> {
+fn find_failure(rule: Rule, known_seed: u64, run: RunFn) -> Option<(u64, String)> {
     let failed = |seed| Some((seed, run(seed, Rules::without(rule)).err()?));
     let seeds = tidings_test_support::sim::env_u64("TIDINGS_SIM_MUTANT_SEEDS", MAX_SEARCH_SEEDS);
     failed(known_seed).or_else(|| (1..=seeds).find_map(failed))
 }
 
-type RunFn = fn(u64, Rules) -> Result<Seen, String>;
+type RunFn = fn(u64, Rules) -> Result<SimStats, String>;
 
 macro_rules! mutation_tests {
     ($run:ident: $($name:ident: $rule:ident $known:literal,)*) => {
         $(
             #[test]
             fn $name() {
-                let missed = missed(Rule::$rule, $known, $run);
-                println!("{:?}: {missed:?}", Rule::$rule);
-                assert!(missed.is_some(), "no seed fails without {:?}", Rule::$rule);
+                let failure = find_failure(Rule::$rule, $known, $run);
+                println!("{:?}: {failure:?}", Rule::$rule);
+                assert!(failure.is_some(), "no seed fails without {:?}", Rule::$rule);
             }
         )*
     };

@@ -25,7 +25,7 @@ use crate::slots::{
 };
 pub(super) use fault_rates::FaultRates;
 use host::Host;
-pub(super) use stats::{Seen, elastic::Seen as SeenElastic};
+pub(super) use stats::{SimStats, elastic::SimStats as ElasticStats};
 use tidings_test_support::sim::SimRng;
 
 /// Duration of fault injection.
@@ -156,8 +156,8 @@ pub(super) struct World {
     rosters: BTreeMap<u32, AgreedRoster>,
     /// Ids that an operator has forgotten.
     forgotten: BTreeSet<NodeId>,
-    pub(super) stats: Seen,
-    pub(super) elastic_stats: SeenElastic,
+    pub(super) stats: SimStats,
+    pub(super) elastic_stats: ElasticStats,
 }
 
 pub(super) type CheckResult = Result<(), String>;
@@ -202,8 +202,8 @@ impl World {
             lost_writes_at_ms: BTreeMap::new(),
             rosters: BTreeMap::new(),
             forgotten: BTreeSet::new(),
-            stats: Seen::default(),
-            elastic_stats: SeenElastic::default(),
+            stats: SimStats::default(),
+            elastic_stats: ElasticStats::default(),
             rng,
         };
         for host in 0..hosts {
@@ -276,7 +276,7 @@ impl World {
             self.run_until(self.now_ms + 250)?;
         }
         let took_ms = since_ms + CONVERGENCE_TIMEOUT_MS - deadline_ms;
-        self.stats.quiet_ms = self.stats.quiet_ms.max(took_ms);
+        self.stats.max_convergence_ms = self.stats.max_convergence_ms.max(took_ms);
         self.check_committed_readable()?;
         self.check_losses_reported()
     }

@@ -67,7 +67,7 @@ impl World {
         if inbound.is_some() && inbound != receiver.node.link_to(from_name) {
             return Ok(());
         }
-        self.stats.checks += 1;
+        self.stats.pairs_checked += 1;
         if sender.node.route(&[]) & (1 << slot) != 0 {
             // The receiver is sent everything.
             return Ok(());
@@ -77,7 +77,7 @@ impl World {
             .iter()
             .filter(|it| *it.1 <= receiver.watermark)
         {
-            self.stats.promises += 1;
+            self.stats.guarantees_checked += 1;
             if sender.node.route(&[RoomKey(*room)]) & (1 << slot) == 0 {
                 return Err(format!(
                     "host{from} at {} does not forward room {room} to host{to}, which joined it \

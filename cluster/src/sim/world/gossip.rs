@@ -154,7 +154,7 @@ impl World {
         if !others.is_empty() {
             let at = (at % others.len() as u64) as usize;
             others[at].suspected_until_ms = until_ms;
-            self.stats.distrusts += 1;
+            self.stats.false_suspicions += 1;
         }
     }
 

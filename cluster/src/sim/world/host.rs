@@ -198,7 +198,7 @@ impl World {
             Action::PeerDown { slot, name } => {
                 let is_consistent = !process.linked.contains_key(&slot)
                     && process.slots.remove(&slot).is_some_and(|had| had == name);
-                self.stats.downs += 1;
+                self.stats.peers_down += 1;
                 is_consistent
             }
             Action::PeerState { slot, .. } => process.slots.contains_key(&slot),
@@ -220,7 +220,7 @@ impl World {
             }
             Action::RemoteCounts { key, parts } => {
                 process.remote_counts.insert(key, (world_ms, parts));
-                self.stats.others += 1;
+                self.stats.remote_counts += 1;
                 true
             }
             Action::Dial { address } => {

@@ -201,18 +201,18 @@ impl World {
                 ControlFrame::Snapshot { .. } | ControlFrame::Delta { .. } | ControlFrame::Resync,
                 FaultMode::Dropping,
             ) => {
-                self.stats.spoiled += 1;
+                self.stats.frame_faults += 1;
                 return None;
             }
             (ControlFrame::Snapshot { rooms, .. }, FaultMode::Corrupting) => {
                 if let Some(room) = rooms.first_mut() {
-                    self.stats.spoiled += 1;
+                    self.stats.frame_faults += 1;
                     room.0 ^= bit;
                 }
             }
             (ControlFrame::Delta { changes, .. }, FaultMode::Corrupting) => {
                 if let Some(change) = changes.first_mut() {
-                    self.stats.spoiled += 1;
+                    self.stats.frame_faults += 1;
                     *change = InterestChange::Join(RoomKey(change.room().0 ^ bit));
                 }
             }
@@ -239,7 +239,7 @@ impl World {
             .unwrap_or(world_ms);
         wire.silent_since_ms = is_silent.then_some(since_ms);
         if world_ms >= since_ms + wire.idle_timeout_ms {
-            self.stats.timeouts += 1;
+            self.stats.idle_timeouts += 1;
             self.break_link(link);
         } else {
             self.schedule(LINK_CHECK_INTERVAL_MS, Event::LinkCheck(link));
@@ -289,7 +289,7 @@ impl World {
 
     /// Closes a link at a node's request. Sometimes the closing is also reported back to the node.
     pub(super) fn close_link(&mut self, host: usize, link: LinkId) {
-        self.stats.hangups += 1;
+        self.stats.links_closed += 1;
         self.break_link(link);
         let (reports_down, random) = (self.rng.percent(50), self.rng.next());
         let Some(wire) = self.links.get_mut(&link) else {

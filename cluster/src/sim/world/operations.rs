@@ -55,7 +55,7 @@ impl World {
                 process.rooms.insert(room, seq);
             }
         }
-        self.stats.joins += 1;
+        self.stats.interest_changes += 1;
         self.run_actions(host)
     }
 
@@ -103,7 +103,7 @@ impl World {
         let up: Vec<_> = up.map(|(link, _)| *link).collect();
         if !up.is_empty() {
             let link = *self.rng.pick(&up);
-            self.stats.losses += 1;
+            self.stats.links_lost += 1;
             self.break_link(link);
         }
     }
@@ -119,7 +119,7 @@ impl World {
         for to in (0..hosts).filter(|to| *to != host && (isolates_host || *to == other)) {
             for (bit, route) in [(1, (host, to)), (2, (to, host))] {
                 if directions & bit != 0 {
-                    self.stats.cuts += 1;
+                    self.stats.routes_blocked += 1;
                     self.partitions.insert(route);
                     self.schedule(duration_ms, Event::Heal(route.0, route.1));
                 }
@@ -132,7 +132,7 @@ impl World {
         let is_running = self.is_running(host);
         if let Some((process, _)) = self.any_process(host).filter(|_| is_running) {
             let boot = process.boot;
-            self.stats.stops += 1;
+            self.stats.suspends += 1;
             self.hosts[host].is_stopped = true;
             self.schedule(duration_ms, Event::Resume(host, boot));
         }

@@ -4,13 +4,14 @@ use crate::proto::ControlFrame;
 use tidings_test_support::sim_stats;
 
 sim_stats! { pub(in crate::sim), more than 50:
-    starts kills stops drains cuts losses timeouts hangups distrusts downs joins
-    snapshots deltas resyncs others spoiled
+    starts kills suspends drains routes_blocked links_lost idle_timeouts links_closed
+    false_suspicions peers_down interest_changes snapshots deltas resyncs
+    remote_counts frame_faults
     // Node pairs checked, and forwarding guarantees verified between them.
-    checks promises
+    pairs_checked guarantees_checked
 }
 
-impl Seen {
+impl SimStats {
     pub(super) fn count_frame(&mut self, frame: &ControlFrame) {
         match frame {
             ControlFrame::Snapshot { .. } => self.snapshots += 1,

@@ -151,7 +151,7 @@ impl World {
                     process.pending_reset = Some(cause);
                 }
             }
-            Action::GapAppended { .. } => self.elastic_stats.gaps += 1,
+            Action::GapAppended { .. } => self.elastic_stats.gaps_appended += 1,
             Action::OpenStarted { slot, epoch } => {
                 let id = self.hosts[host].id;
                 self.oracles[usize::from(slot)].record_opening(epoch, id)?;

@@ -213,7 +213,7 @@ impl World {
 
     /// Gives a node a new identity, and stores that before anything else happens.
     pub(super) fn reset_identity(&mut self, host: usize, cause: ResetCause) -> CheckResult {
-        self.elastic_stats.resets += 1;
+        self.elastic_stats.identity_resets += 1;
         self.trace(|| format!("host{host} is reset: {cause:?}"));
         self.next_id += 1;
         let id = NodeId(1000 + self.next_id);

@@ -33,7 +33,7 @@ impl World {
             self.elastic_stats.removed_dead +=
                 u64::from(has_shrunk && changed.iter().all(is_absent));
         }
-        self.elastic_stats.rosters += 1;
+        self.elastic_stats.rosters_agreed += 1;
         self.rosters.insert(version, roster.clone());
         (0..SLOT_COUNT as SlotNo).try_for_each(|slot| self.check_assignment_known(slot))
     }
