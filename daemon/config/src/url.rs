@@ -81,8 +81,10 @@ impl fmt::Debug for Url {
 fn looks_like_words(text: &str) -> bool {
     /// Maximum length of a word.
     const MAX_WORD_LETTERS: usize = 16;
-    /// Maximum digits of a number on its own (such as a date) and at the end of a word.
-    const MAX_DIGITS: (usize, usize) = (8, 4);
+    /// Maximum digits of a number on its own, such as a date.
+    const MAX_NUMBER_DIGITS: usize = 8;
+    /// Maximum digits at the end of a word.
+    const MAX_SUFFIX_DIGITS: usize = 4;
     /// Parts up to this length are too short to be secrets.
     const MAX_HARMLESS_LEN: usize = 3;
     let mut words = text.split(|c: char| !c.is_ascii_alphanumeric());
@@ -90,9 +92,9 @@ fn looks_like_words(text: &str) -> bool {
         let digits = word.trim_start_matches(|c: char| c.is_ascii_alphabetic());
         let letters = word.len() - digits.len();
         let max_digits = if letters == 0 {
-            MAX_DIGITS.0
+            MAX_NUMBER_DIGITS
         } else {
-            MAX_DIGITS.1
+            MAX_SUFFIX_DIGITS
         };
         let is_word = letters <= MAX_WORD_LETTERS
             && digits.len() <= max_digits

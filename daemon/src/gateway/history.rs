@@ -44,7 +44,7 @@ pub(super) async fn start(
     let previous_boot = swap_meta(store, BOOT_KEY, boot).await?;
     // A copy of a store that was in use lacks its latest writes, just like a store after a power
     // failure.
-    let is_copy = is_copy(store, &config.node.store_dir()).await?;
+    let is_copy = detect_copy(store, &config.node.store_dir()).await?;
     let unclean_shutdown = unclean || (is_copy && !report.clean_stop);
     let disk = StoreAdapter::new(store.clone(), unclean_shutdown);
     let settings = HistoryConfig {
@@ -103,8 +103,9 @@ async fn swap_meta(
     Ok(last.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))))
 }
 
-/// Returns whether the store's directory has a different inode than at the last start.
-async fn is_copy(store: &Store, dir: &Path) -> Result<bool, StoreError> {
+/// Records the inode of the store's directory, and returns whether it differs from the one
+/// recorded at the last start.
+async fn detect_copy(store: &Store, dir: &Path) -> Result<bool, StoreError> {
     let Ok(inode) = dir.metadata().map(|metadata| metadata.ino()) else {
         return Ok(false);
     };

@@ -24,8 +24,11 @@ use crate::{
     tls,
 };
 
-/// Initial and maximum delay of the exponential backoff between retries.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Initial delay of the exponential backoff between retries.
+const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(50);
+
+/// Maximum delay of the exponential backoff between retries.
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Maximum size of a response body, far above any legitimate one.
 const MAX_RESPONSE_BYTES: usize = 10 << 20;
@@ -132,7 +135,7 @@ impl HookClient {
         request_timeout: impl Fn() -> Duration,
     ) -> Result<ResponsesById, HookError> {
         let started_at = Instant::now();
-        let mut backoff = RETRY_BACKOFF.0;
+        let mut backoff = INITIAL_RETRY_BACKOFF;
         let mut any_delivered = false;
         loop {
             let mut error =
@@ -156,7 +159,7 @@ impl HookClient {
                 return Err(error);
             }
             tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(RETRY_BACKOFF.1);
+            backoff = (backoff * 2).min(MAX_RETRY_BACKOFF);
         }
     }
 

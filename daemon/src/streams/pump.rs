@@ -38,14 +38,18 @@ const STEP_QUEUE_CAPACITY: usize = 64;
 
 const MAX_IN_FLIGHT_EMITS: usize = 64;
 
-/// Initial and maximum backoff after a failed emit.
-const EMIT_BACKOFF_RANGE: (Duration, Duration) =
-    (Duration::from_millis(100), Duration::from_secs(2));
+/// Initial backoff after a failed emit.
+const INITIAL_EMIT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// For a MongoDB without change streams: the retry interval, and the interval at which the error is
-/// re-reported so that it does not expire from health reports.
-const UNSUPPORTED_RETRY_INTERVALS: (Duration, Duration) =
-    (Duration::from_secs(30), Duration::from_secs(5));
+/// Maximum backoff after a failed emit.
+const MAX_EMIT_BACKOFF: Duration = Duration::from_secs(2);
+
+/// Retry interval for a MongoDB without change streams.
+const UNSUPPORTED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Interval at which the lack of change streams is reported again, so that the error does not
+/// expire from health reports.
+const UNSUPPORTED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time for which a stopping node waits for in-flight emits. The next reader repeats the unfinished
 /// ones.
@@ -168,7 +172,7 @@ impl StreamContext {
         request: EmitRequest,
         lease_deadline: watch::Receiver<Instant>,
     ) {
-        let (mut backoff, max_backoff) = EMIT_BACKOFF_RANGE;
+        let mut backoff = INITIAL_EMIT_BACKOFF;
         loop {
             // Do not emit past the lease: another node may hold it, and this task will be stopped
             // soon.
@@ -189,7 +193,7 @@ impl StreamContext {
                 self.metrics.retried.fetch_add(1, Relaxed);
             }
             tokio::time::sleep(backoff).await;
-            backoff = max_backoff.min(backoff * 2);
+            backoff = MAX_EMIT_BACKOFF.min(backoff * 2);
         }
     }
 }
@@ -346,11 +350,11 @@ async fn wait_for_streams(context: &StreamContext) -> PumpExit {
         tracing::warn!(stream, reason, "cannot open the change stream");
     }
     let started_at = Instant::now();
-    while started_at.elapsed() < UNSUPPORTED_RETRY_INTERVALS.0 {
+    while started_at.elapsed() < UNSUPPORTED_RETRY_INTERVAL {
         context
             .mongo
             .record_failure(READ_CHANGES_OPERATION, &reason);
-        tokio::time::sleep(UNSUPPORTED_RETRY_INTERVALS.1).await;
+        tokio::time::sleep(UNSUPPORTED_REPORT_INTERVAL).await;
     }
     PumpExit::Broken
 }

@@ -3,8 +3,11 @@
 
 use super::{DAY, HOUR};
 
-/// Minimum and maximum time between polls, regardless of `Retry-After` (section 4.3.2).
-const POLL_INTERVAL_RANGE_SECS: (i64, i64) = (60, DAY);
+/// Minimum time between polls, regardless of `Retry-After` (section 4.3.2).
+const MIN_POLL_INTERVAL_SECS: i64 = 60;
+
+/// Maximum time between polls, regardless of `Retry-After` (section 4.3.2).
+const MAX_POLL_INTERVAL_SECS: i64 = DAY;
 
 /// Retry delay after a long-term error (section 4.3.3).
 pub(in super::super) const LONG_RETRY_SECS: i64 = 6 * HOUR;
@@ -63,7 +66,7 @@ impl AriState {
             next_poll_at: now
                 + renewal_info
                     .retry_after_secs
-                    .clamp(POLL_INTERVAL_RANGE_SECS.0, POLL_INTERVAL_RANGE_SECS.1),
+                    .clamp(MIN_POLL_INTERVAL_SECS, MAX_POLL_INTERVAL_SECS),
             failures: 0,
         }
     }

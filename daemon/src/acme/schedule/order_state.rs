@@ -9,9 +9,11 @@ use super::{DAY, HOUR};
 /// Duration of active polling. If the CA needs longer, the order is polled in the background.
 const ACTIVE_POLL_DURATION: Duration = Duration::from_secs(180);
 
-/// Minimum and maximum delay between active polls when the CA sends no `Retry-After`.
-const POLL_BACKOFF_RANGE: (Duration, Duration) =
-    (Duration::from_millis(250), Duration::from_secs(30));
+/// Minimum delay between active polls when the CA sends no `Retry-After`.
+const MIN_POLL_BACKOFF: Duration = Duration::from_millis(250);
+
+/// Maximum delay between active polls when the CA sends no `Retry-After`.
+const MAX_POLL_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Next action for an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ pub(in super::super) fn poll_delay(
     elapsed: Duration,
     retry_after: Option<i64>,
 ) -> Option<Duration> {
-    let backoff = (elapsed / 4).clamp(POLL_BACKOFF_RANGE.0, POLL_BACKOFF_RANGE.1);
+    let backoff = (elapsed / 4).clamp(MIN_POLL_BACKOFF, MAX_POLL_BACKOFF);
     let retry_after = retry_after.and_then(|seconds| u64::try_from(seconds).ok());
     let poll_delay = retry_after
         .filter(|it| *it > 0)
@@ -125,7 +127,7 @@ mod tests {
 
     #[test]
     fn poll_delay_uses_retry_after_or_backoff() {
-        assert_eq!(poll_delay(Duration::ZERO, None), Some(POLL_BACKOFF_RANGE.0));
+        assert_eq!(poll_delay(Duration::ZERO, None), Some(MIN_POLL_BACKOFF));
         assert_eq!(poll_delay(8 * SECOND, None), Some(2 * SECOND));
         assert_eq!(poll_delay(8 * SECOND, Some(5)), Some(5 * SECOND));
         assert_eq!(poll_delay(8 * SECOND, Some(0)), Some(2 * SECOND));

@@ -14,9 +14,11 @@ use crate::locks::lock;
 /// Queue capacity. On overflow, the sessions of all connected clients are scanned instead.
 const MAX_QUEUED_SESSIONS: usize = 10_000;
 
-/// Initial and maximum backoff after a failed read.
-const RETRY_BACKOFF_RANGE: (Duration, Duration) =
-    (Duration::from_millis(250), Duration::from_secs(5));
+/// Initial backoff after a failed read.
+const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(250);
+
+/// Maximum backoff after a failed read.
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Sessions awaiting a refresh, by document id.
 #[derive(Default)]
@@ -91,7 +93,7 @@ impl RefreshQueue {
         entry.in_flight = false;
         if !succeeded {
             entry.retry_at = Some(now + entry.backoff);
-            entry.backoff = RETRY_BACKOFF_RANGE.1.min(entry.backoff * 2);
+            entry.backoff = MAX_RETRY_BACKOFF.min(entry.backoff * 2);
         } else if entry.changed_in_flight {
             entry.changed_in_flight = false;
             state.queue.push_back(document.to_owned());
@@ -123,7 +125,7 @@ impl State {
     fn enqueue(&mut self, document: String) {
         let entry = Entry {
             retry_at: None,
-            backoff: RETRY_BACKOFF_RANGE.0,
+            backoff: INITIAL_RETRY_BACKOFF,
             in_flight: false,
             changed_in_flight: false,
         };
@@ -162,14 +164,14 @@ mod tests {
         queue.complete("a", false, now);
         assert_eq!(queue.pop_due(now), None);
         assert!(queue.is_pending("a"));
-        let later = now + RETRY_BACKOFF_RANGE.0;
+        let later = now + INITIAL_RETRY_BACKOFF;
         assert_eq!(queue.pop_due(later).as_deref(), Some("a"));
         // The session changes during the read.
         queue.add("a");
         queue.complete("a", true, later);
         assert_eq!(queue.pop_due(later).as_deref(), Some("a"));
         queue.complete("a", true, later);
-        assert_eq!(queue.pop_due(later + RETRY_BACKOFF_RANGE.1), None);
+        assert_eq!(queue.pop_due(later + MAX_RETRY_BACKOFF), None);
         assert!(!queue.is_pending("a"));
     }
 

@@ -18,7 +18,7 @@ use crate::{
 
 /// Lists the rooms of a namespace, ordered by name or by number of sockets.
 pub(super) async fn rooms(api: &Api, query: &Query) -> ApiResult {
-    let (page, largest) = (query.pagination()?, is_ordered_by_size(query)?);
+    let (page, largest) = (query.pagination()?, parse_order_by_size(query)?);
     let contains = query.value("contains").unwrap_or_default();
     let found = api.node.relay().rooms(&api.node, &namespace(query)).await;
     let all = found.value.into_iter();
@@ -109,8 +109,8 @@ pub(super) async fn user(api: &Api, user: &str, query: &Query) -> ApiResult {
     Ok(sockets_page(api, target, &page, head).await)
 }
 
-/// Returns whether rooms should be ordered by size. That order has only one page.
-fn is_ordered_by_size(query: &Query) -> Result<bool, ApiError> {
+/// Parses `order`, and returns whether rooms are ordered by size. That order has only one page.
+fn parse_order_by_size(query: &Query) -> Result<bool, ApiError> {
     match query.value("order").as_deref() {
         None | Some("name") => Ok(false),
         Some("sockets") if query.value("after").is_none() => Ok(true),

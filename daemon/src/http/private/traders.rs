@@ -11,8 +11,10 @@ use super::{Api, emit::ApiResult, error::ApiError, fields::Fields, response::Jso
 use crate::clock::now_ms;
 use crate::locks::lock;
 
-/// Maximum number of traders, and maximum size of a report in bytes.
-const TRADER_LIMITS: (usize, usize) = (16, 256 * 1024);
+/// Maximum number of traders.
+const MAX_TRADERS: usize = 16;
+/// Maximum size of a report.
+const MAX_REPORT_BYTES: usize = 256 * 1024;
 /// Time without a report after which a trader is considered gone.
 const REPORT_TTL_MS: u64 = 3_600_000;
 /// Time after which an undelivered command is dropped, since the admin no longer expects it to run.
@@ -48,7 +50,7 @@ impl TraderRegistry {
     fn record_report(&self, name: &str, report: Value, now: u64) -> Option<Vec<Value>> {
         let mut all = lock(&self.0);
         all.retain(|_, it| now.saturating_sub(it.reported_at_ms) < REPORT_TTL_MS);
-        if all.len() >= TRADER_LIMITS.0 && !all.contains_key(name) {
+        if all.len() >= MAX_TRADERS && !all.contains_key(name) {
             return None;
         }
         let trader = all.entry(name.to_owned()).or_default();
@@ -116,8 +118,8 @@ impl TraderRegistry {
 
 /// Accepts a trader's report, and responds with its pending commands.
 pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
-    if body.len() > TRADER_LIMITS.1 {
-        let message = format!("a report may have at most {} bytes", TRADER_LIMITS.1);
+    if body.len() > MAX_REPORT_BYTES {
+        let message = format!("a report may have at most {MAX_REPORT_BYTES} bytes");
         return Err(ApiError::invalid_params(message));
     }
     Fields::parse_any(body)?;
@@ -128,8 +130,7 @@ pub(super) fn report(api: &Api, name: &str, body: &[u8]) -> ApiResult {
         .record_report(name, Value::Object(report), now_ms());
     match commands {
         None => Err(ApiError::conflict(format!(
-            "the limit of {} traders has been reached",
-            TRADER_LIMITS.0
+            "the limit of {MAX_TRADERS} traders has been reached"
         ))),
         Some(commands) if commands.is_empty() => Ok(JsonResponse::no_content()),
         Some(commands) => Ok(JsonResponse::ok(&json!({ "wanted": commands }))),
@@ -170,7 +171,7 @@ mod tests {
         }
         let reports = json!([{"name": "a", "atMs": 2, "report": {"n": 2}}]);
         assert_eq!(json!(traders.reports(REPORT_TTL_MS)), reports);
-        for number in 1..TRADER_LIMITS.0 {
+        for number in 1..MAX_TRADERS {
             assert!(
                 traders
                     .record_report(&number.to_string(), json!({}), 3)
