@@ -45,6 +45,9 @@ pub(super) enum MigrateError {
          finished"
     )]
     Busy,
+    /// Another migration took over the lease. Indexes that were already created remain.
+    #[error("lost the migration lease to another migration; try again when it has finished")]
+    LeaseLost,
     /// Starting the async runtime failed.
     #[error("cannot start the async runtime: {0}")]
     Runtime(#[from] std::io::Error),
@@ -54,7 +57,9 @@ impl MigrateError {
     pub(super) fn is_unavailable(&self) -> bool {
         matches!(
             self,
-            Self::Mongo(MongoError::Timeout(_) | MongoError::Unreachable(_)) | Self::Busy
+            Self::Mongo(MongoError::Timeout(_) | MongoError::Unreachable(_))
+                | Self::Busy
+                | Self::LeaseLost
         )
     }
 }
@@ -268,7 +273,7 @@ impl MigrationLease {
                 .await
             {
                 Ok(true) => {}
-                Ok(false) => return MigrateError::Busy,
+                Ok(false) => return MigrateError::LeaseLost,
                 // The next renewal may succeed.
                 Err(error) => tracing::debug!(%error, "failed to renew the migration lease"),
             }
