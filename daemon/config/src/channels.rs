@@ -48,6 +48,7 @@ macro_rules! maybe {
         ConfigKey {
             name: maybe!(@ $($field)+),
             help: $why,
+            category: $kind.category,
             allowed: $kind.allowed,
             set: |draft: &mut ChannelBuilder, raw| {
                 draft.$($field)+ = Some(($kind.read)(raw)?);

@@ -14,7 +14,7 @@ use toml::Value;
 
 use super::defaults::host_name;
 use super::source::RawSetting;
-use super::value_type::{self, InvalidValue};
+use super::value_type::{self, Category, InvalidValue};
 use super::{
     AdminUiMode, AuthMode, ClientIpHeader, Config, KeySource, LogFormat, Origin, Secret, Stream,
     Transports, Url,
@@ -28,6 +28,8 @@ pub(super) struct ConfigKey<T: 'static> {
     pub(super) name: &'static str,
     /// Help text, printed by `tidings config`.
     pub(super) help: &'static str,
+    /// Category of the value type.
+    pub(super) category: Category,
     /// Description of the valid values, worded to follow "must be".
     pub(super) allowed: &'static str,
     pub(super) set: fn(&mut T, RawSetting<'_>) -> Result<(), InvalidValue>,
@@ -139,6 +141,7 @@ macro_rules! key {
         $crate::keys::ConfigKey {
             name: stringify!($name),
             help: $why,
+            category: $kind.category,
             allowed: $kind.allowed,
             set: |target, raw| {
                 target.$($at)*$name = ($kind.read)(raw)?;
@@ -161,6 +164,7 @@ macro_rules! tls_key {
         ConfigKey {
             name: stringify!($name),
             help: $why,
+            category: value_type::FILE.category,
             allowed: value_type::FILE.allowed,
             set: |config, raw| {
                 config.tls.get_or_insert_default().$name = (value_type::FILE.read)(raw)?;

@@ -9,6 +9,7 @@ use super::channels::ChannelBuilder;
 use super::keys::ConfigKey;
 use super::problem::{ConfigError, Problem, Problems, unknown_key_message};
 use super::source::{RawSetting, Source};
+use super::value_type::Category;
 use super::{Config, Url, check, defaults};
 
 mod credentials;
@@ -256,7 +257,7 @@ fn assign<T>(
         return problems.add(location.problem(None, message));
     }
     let Err(invalid) = (key.set)(target, raw) else {
-        let months = raw.text().filter(|_| key.allowed.contains("duration"));
+        let months = raw.text().filter(|_| key.category == Category::Duration);
         if let Some(text) = months.filter(|text| text.contains('M')) {
             let message = "`M` means months; use `m` for minutes";
             problems.warn(format!(

@@ -21,6 +21,7 @@ use crate::passwords;
 macro_rules! list {
     ($allowed:expr, $read:expr $(,)?) => {
         $crate::value_type::ValueType {
+            category: $crate::value_type::Category::Other,
             allowed: $allowed,
             read: |raw| $crate::value_type::each(raw, $read),
             show: |value| $crate::value_type::show_list(value),
@@ -39,6 +40,7 @@ macro_rules! such {
 macro_rules! optional {
     ($allowed:expr, $read:expr $(,)?) => {
         $crate::value_type::ValueType {
+            category: $crate::value_type::Category::Other,
             allowed: $allowed,
             read: |raw| $crate::value_type::unless_empty(raw, $read),
             show: $crate::value_type::show_optional,
@@ -64,10 +66,22 @@ pub(super) use web::{
 
 /// Parser, formatter and description for one type of setting.
 pub(super) struct ValueType<T> {
+    pub(super) category: Category,
     /// Description of the valid values, worded to follow "must be".
     pub(super) allowed: &'static str,
     pub(super) read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
     pub(super) show: fn(&T) -> Value,
+}
+
+/// Category of a value type. Selects the checks for likely mistakes in a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Category {
+    /// A value that may be a file or directory path, checked for unexpanded shell syntax.
+    Path,
+    /// A duration, checked for `M` (months) in place of `m` (minutes).
+    Duration,
+    /// Any other value.
+    Other,
 }
 
 impl<T: Display> ValueType<T> {
@@ -77,6 +91,7 @@ impl<T: Display> ValueType<T> {
         read: fn(RawSetting<'_>) -> Result<T, InvalidValue>,
     ) -> Self {
         Self {
+            category: Category::Other,
             allowed,
             read,
             show: show_text,
@@ -93,6 +108,7 @@ const MIN_SECRET_CHARS: usize = 16;
 impl<T: Copy + TryFrom<i64> + TryInto<i64>> ValueType<T> {
     const fn number(allowed: &'static str) -> Self {
         Self {
+            category: Category::Other,
             allowed,
             read: number,
             show: show_number,
@@ -107,6 +123,7 @@ pub(super) const LIMIT: ValueType<u32> = ValueType::number("a whole number, 0 fo
 pub(super) const CONNECTIONS: ValueType<usize> = ValueType::number(LIMIT.allowed);
 
 pub(super) const LIMIT_OR_AUTO: ValueType<Option<u32>> = ValueType {
+    category: Category::Other,
     allowed: "\"auto\", or a whole number, 0 for no limit",
     read: |raw| match raw.text() {
         Some("auto") => Ok(None),
@@ -119,12 +136,14 @@ pub(super) const LIMIT_OR_AUTO: ValueType<Option<u32>> = ValueType {
 };
 
 pub(super) const POSITIVE: ValueType<usize> = ValueType {
+    category: Category::Other,
     allowed: "a whole number above 0",
     read: positive,
     show: show_number,
 };
 
 pub(super) const SIZE: ValueType<usize> = ValueType {
+    category: Category::Other,
     allowed: "a size above 0 such as \"1MB\" (1,000,000) or \"1MiB\" (1,048,576), or bytes",
     read: size,
     show: show_size,
@@ -132,6 +151,7 @@ pub(super) const SIZE: ValueType<usize> = ValueType {
 
 /// The lower bound is hyper's minimum buffer size for request headers, 8 KiB.
 pub(super) const HEADER_SIZE: ValueType<usize> = ValueType {
+    category: Category::Other,
     allowed: "a size from \"8KiB\" to \"1MiB\", or bytes",
     read: |raw| {
         let size = size(raw)?;
@@ -143,18 +163,21 @@ pub(super) const HEADER_SIZE: ValueType<usize> = ValueType {
 };
 
 pub(super) const DURATION: ValueType<Duration> = ValueType {
+    category: Category::Duration,
     allowed: "a duration above 0, such as \"25s\", \"250ms\" or \"2m\"",
     read: |raw| duration(raw).filter(|value| !value.is_zero()).or_invalid(),
     show: show_duration,
 };
 
 pub(super) const DURATION_OR_OFF: ValueType<Duration> = ValueType {
+    category: Category::Duration,
     allowed: "a duration such as \"120s\", \"250ms\" or \"2m\", or \"0s\" for none",
     read: |raw| duration(raw).or_invalid(),
     show: show_duration,
 };
 
 pub(super) const BOOLEAN: ValueType<bool> = ValueType {
+    category: Category::Other,
     allowed: "true or false",
     read: |raw| raw.boolean().or_invalid(),
     show: |value| Value::Boolean(*value),
@@ -180,6 +203,7 @@ pub(super) const NAME: ValueType<String> = ValueType::text(
 );
 
 pub(super) const DIR: ValueType<PathBuf> = ValueType {
+    category: Category::Path,
     allowed: "a directory path",
     read: |raw| {
         raw.text()
@@ -191,18 +215,21 @@ pub(super) const DIR: ValueType<PathBuf> = ValueType {
 };
 
 pub(super) const FILE: ValueType<PathBuf> = ValueType {
+    category: Category::Path,
     allowed: "the path of a PEM file, or \"\" for none",
     read: |raw| Ok(optional_path(raw)?.unwrap_or_default()),
     show: |value| Value::String(value.display().to_string()),
 };
 
 pub(super) const OPTIONAL_DIR: ValueType<Option<PathBuf>> = ValueType {
+    category: Category::Path,
     allowed: "a directory path, or \"\" for none",
     read: optional_path,
     show: show_optional_path,
 };
 
 pub(super) const OPTIONAL_FILE: ValueType<Option<PathBuf>> = ValueType {
+    category: Category::Path,
     allowed: "a file path, or \"\" for none",
     read: optional_path,
     show: show_optional_path,
@@ -223,13 +250,16 @@ fn show_optional_path(path: &Option<PathBuf>) -> Value {
     Value::String(path.map(|path| path.to_string()).unwrap_or_default())
 }
 
-pub(super) const CLUSTER_KEY: ValueType<Option<KeySource>> = optional!(
-    "a key file path, the file's contents, a secret of 32 or more letters and digits, or \"\" for \
-     none",
-    |text| Ok(KeySource::new(text))
-);
+pub(super) const CLUSTER_KEY: ValueType<Option<KeySource>> = ValueType {
+    category: Category::Path,
+    allowed: "a key file path, the file's contents, a secret of 32 or more letters and digits, or \
+              \"\" for none",
+    read: |raw| unless_empty(raw, |text| Ok(KeySource::new(text))),
+    show: show_optional,
+};
 
 pub(super) const SECRETS: ValueType<Vec<Secret>> = ValueType {
+    category: Category::Other,
     allowed: "a list of secrets of 16 characters or more",
     read: |raw| {
         let items = raw.list().or_invalid()?;
@@ -244,6 +274,7 @@ pub(super) const OPTIONAL_SECRET: ValueType<Option<Secret>> = optional!(
 );
 
 pub(super) const AUTH_MODE: ValueType<AuthMode> = ValueType {
+    category: Category::Other,
     allowed: "\"auto\", \"session\", \"backend\" or \"none\"",
     read: |raw| one_of(raw, &AUTH_MODES),
     show: |value| name_of(value, &AUTH_MODES),
@@ -264,6 +295,7 @@ pub(super) const OPTIONAL_PASSWORD_HASH: ValueType<Option<Secret>> = optional!(
 );
 
 pub(super) const ADMIN_UI_MODE: ValueType<AdminUiMode> = ValueType {
+    category: Category::Other,
     allowed: "\"production\" or \"development\"",
     read: |raw| one_of(raw, &ADMIN_UI_MODES),
     show: |value| name_of(value, &ADMIN_UI_MODES),
@@ -275,6 +307,7 @@ const ADMIN_UI_MODES: [(&str, AdminUiMode); 2] = [
 ];
 
 pub(super) const LOG_FORMAT: ValueType<LogFormat> = ValueType {
+    category: Category::Other,
     allowed: "\"text\" or \"json\"",
     read: |raw| one_of(raw, &LOG_FORMATS),
     show: |value| name_of(value, &LOG_FORMATS),

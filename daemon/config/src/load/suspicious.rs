@@ -4,6 +4,7 @@ use tidings_common::secret;
 use tidings_common::shell_syntax::{self, Finding};
 
 use super::super::keys::{ConfigKey, SECTIONS};
+use super::super::value_type::Category;
 use super::{Location, Problems, RawSetting, Source};
 
 /// Adds warnings about a suspicious value. Returns an error message if it must be rejected.
@@ -28,10 +29,8 @@ pub(super) fn check<T>(
         .text()
         .map(|text| vec![text.into()])
         .or_else(|| raw.list());
+    let is_path = key.category == Category::Path;
     for text in values.unwrap_or_default() {
-        let is_path = ["directory path", "file path", "PEM file"]
-            .iter()
-            .any(|it| key.allowed.contains(it));
         let in_path = || shell_syntax::check_path(&text).filter(|_| is_path);
         let finding = match key.secret {
             true => shell_syntax::check_secret(&text, &advice).or_else(in_path),

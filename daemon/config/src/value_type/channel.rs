@@ -3,7 +3,7 @@
 use toml::Value;
 
 use super::super::{CharSet, Class, RoomTemplate};
-use super::{InvalidValue, OrInvalid as _, ValueType, not_a, one_of};
+use super::{Category, InvalidValue, OrInvalid as _, ValueType, not_a, one_of};
 use crate::protocol::socket::RESERVED_NAMES;
 
 pub(crate) const NAMESPACE: ValueType<String> = such!(
@@ -34,6 +34,7 @@ pub(crate) const ROOMS: ValueType<Vec<RoomTemplate>> = list!(
 );
 
 pub(crate) const CLASS: ValueType<Class> = ValueType {
+    category: Category::Other,
     allowed: "\"live\", \"conflated\" or \"recoverable\"",
     read: |raw| one_of(raw, &Class::NAMES),
     show: |value| Value::from(value.name()),
@@ -49,6 +50,7 @@ pub(crate) const CHARS: ValueType<CharSet> = ValueType::text(
 
 /// Case conversion of a parameter; `true` means upper-case.
 pub(crate) const CASE: ValueType<bool> = ValueType {
+    category: Category::Other,
     allowed: "\"keep\" or \"upper\"",
     read: |raw| one_of(raw, &[("keep", false), ("upper", true)]),
     show: |upper| Value::from(if *upper { "upper" } else { "keep" }),

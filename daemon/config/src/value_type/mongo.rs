@@ -7,7 +7,8 @@ use super::super::channels::is_channel_name;
 use super::super::snapshot::{Condition, SortField, is_field_path};
 use super::super::{RoomTemplate, Secret};
 use super::{
-    InvalidValue, OrInvalid as _, ValueType, each, not_a, printable_ascii, show_list, show_optional,
+    Category, InvalidValue, OrInvalid as _, ValueType, each, not_a, printable_ascii, show_list,
+    show_optional,
 };
 
 /// <https://www.mongodb.com/docs/manual/reference/limits/#naming-restrictions>
@@ -52,6 +53,7 @@ pub(crate) const DATABASE: ValueType<String> = ValueType::text(
 );
 
 pub(crate) const REQUIRED_COLLECTION: ValueType<String> = ValueType {
+    category: Category::Other,
     allowed: "a collection name of 1 to 120 printable ASCII characters, without $ or the prefix \
          \"system.\"",
     read: |raw| match raw.text() {
@@ -65,6 +67,7 @@ pub(crate) const STREAM_NAME: ValueType<String> =
     such!("1 to 64 letters, digits, `_` or `-`", is_channel_name);
 
 pub(crate) const OPTIONAL_ROOM: ValueType<Option<RoomTemplate>> = ValueType {
+    category: Category::Other,
     allowed: "a room name in which braces insert document fields, such as \"trades:{userId}\"",
     read: |raw| {
         let text = raw.text().or_invalid()?;
@@ -76,6 +79,7 @@ pub(crate) const OPTIONAL_ROOM: ValueType<Option<RoomTemplate>> = ValueType {
 };
 
 pub(crate) const OPERATIONS: ValueType<Vec<String>> = ValueType {
+    category: Category::Other,
     allowed: "a non-empty list of \"insert\", \"update\" and \"replace\"",
     read: |raw| {
         let known = |text: &str| match text {

@@ -9,7 +9,9 @@ use toml::Value;
 use super::super::defaults::host_name;
 use super::super::source::RawSetting;
 use super::super::{ClientIpHeader, Origin, Transports, Url};
-use super::{InvalidValue, OrInvalid as _, ValueType, not_a, parse_name, printable_ascii};
+use super::{
+    Category, InvalidValue, OrInvalid as _, ValueType, not_a, parse_name, printable_ascii,
+};
 
 pub(crate) const HOST_NAME: ValueType<String> = ValueType::text(
     "1 to 255 printable ASCII characters without spaces, or \"\" for the machine's host name",
@@ -119,6 +121,7 @@ pub(crate) const CLIENT_IP_HEADER: ValueType<ClientIpHeader> = ValueType::text(
 );
 
 pub(crate) const TRANSPORTS: ValueType<Transports> = ValueType {
+    category: Category::Other,
     allowed: "a non-empty list of \"polling\" and \"websocket\"",
     read: parse_transports,
     show: |value| {
