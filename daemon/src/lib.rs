@@ -15,7 +15,8 @@
 //! | `text_file`, `secret`, `pem`, `shell_syntax` | common | reading settings, secrets and keys |
 //! | `cookies` | common | PURE: `Cookie` parsing and `Set-Cookie` formatting |
 //! | `passwords` | common | argon2id on a bounded blocking pool |
-//! | `tls` | common | the server certificate |
+//! | `tls` | common | the server certificate; CA certificates for clients |
+//! | `http_client` | common | outgoing HTTP requests, pooled or on one connection |
 //! | `protocol` | protocol | PURE: Engine.IO and Socket.IO packets, WebSocket frame headers |
 //! | `config` | config | TOML and environment → validated `Config` |
 //! | `ids` | dataplane | connection and socket ids, which encode their node and shard |
@@ -67,7 +68,9 @@ mod streams;
 #[cfg(test)]
 mod test_table;
 
-use tidings_common::{clock, histogram, json_object, locks, prometheus, rejection_log, utf8};
+use tidings_common::{
+    clock, histogram, http_client, json_object, locks, prometheus, rejection_log, utf8,
+};
 pub use tidings_common::{cookies, dial, passwords, random, reloadable, tls};
 pub use tidings_config as config;
 use tidings_dataplane::{admin_events, ids, link, linked_servers, peers, room_index, transport};

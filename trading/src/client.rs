@@ -3,18 +3,16 @@
 use std::{error::Error, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, body::Incoming, header, upgrade::Upgraded,
 };
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy,
-    rt::{TokioExecutor, TokioIo},
-};
+use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tidings_common::dial::Dialer;
-use tokio::time::timeout;
+use tidings_common::{
+    http_client::{HttpError, PoolConfig, PooledClient, error_chain},
+    tls,
+};
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{
@@ -38,6 +36,20 @@ pub(crate) struct TransportError {
     message: String,
     /// Whether the request certainly was not sent.
     pub(crate) is_unsent: bool,
+}
+
+impl From<HttpError> for TransportError {
+    fn from(error: HttpError) -> Self {
+        // These messages are written to the journal and compared, so their wording must not change.
+        let message = match &error {
+            HttpError::Timeout(timeout) => format!("no answer within {} s", timeout.as_secs()),
+            error => error_chain(error),
+        };
+        Self {
+            message,
+            is_unsent: error.is_unsent(),
+        }
+    }
 }
 
 /// Client WebSocket connection.
@@ -72,20 +84,18 @@ impl ClientResponse {
 
 /// HTTP client with connection pooling. Never retries a request.
 #[derive(Clone, Debug)]
-pub(crate) struct HttpClient(legacy::Client<HttpsConnector<Dialer>, Full<Bytes>>);
+pub(crate) struct HttpClient(PooledClient);
 
 impl HttpClient {
     pub(crate) fn new() -> Self {
-        // Shorter than the request timeout, so that a connect timeout is known to have sent
-        // nothing.
-        let dialer = Dialer::new(REQUEST_TIMEOUT / 2);
-        let connector = HttpsConnectorBuilder::new()
-            .with_webpki_roots()
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(dialer);
-        let mut builder = legacy::Client::builder(TokioExecutor::new());
-        Self(builder.retry_canceled_requests(false).build(connector))
+        let client = PooledClient::new(PoolConfig {
+            roots: tls::public_roots(),
+            // Shorter than the request timeout, so that a connect timeout is known to have sent
+            // nothing.
+            connect_timeout: REQUEST_TIMEOUT / 2,
+            retry_canceled: false,
+        });
+        Self(client.expect("ring supports the default TLS versions"))
     }
 
     /// Sends a request and reads the whole response.
@@ -93,20 +103,13 @@ impl HttpClient {
         &self,
         request: Request<Full<Bytes>>,
     ) -> Result<ClientResponse, TransportError> {
-        let response = async {
-            let (head, body) = self.start_request(request).await?.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-            Ok(ClientResponse {
-                status: head.status,
-                headers: head.headers,
-                body: body.map_err(|error| transport_error(&*error))?.to_bytes(),
-            })
-        };
-        let timed_out =
-            || error_from_message(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()));
-        timeout(REQUEST_TIMEOUT, response)
-            .await
-            .map_err(|_| timed_out())?
+        let response = self.0.fetch(request, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES);
+        let (head, body) = response.await?.into_parts();
+        Ok(ClientResponse {
+            status: head.status,
+            headers: head.headers,
+            body,
+        })
     }
 
     /// Sends a request with an optional JSON body, and reads the whole response.
@@ -148,8 +151,8 @@ impl HttpClient {
         url: &str,
         headers: &[(&str, &str)],
     ) -> Result<Response<Incoming>, TransportError> {
-        self.start_request(json_request(Method::GET, url, headers, None)?)
-            .await
+        let request = json_request(Method::GET, url, headers, None)?;
+        Ok(self.0.send(request).await?)
     }
 
     /// Opens a WebSocket. The URL may use a `ws` or `http` scheme.
@@ -171,7 +174,7 @@ impl HttpClient {
             .header(header::COOKIE, cookie.unwrap_or_default())
             .body(Full::default())
             .map_err(|error| transport_error(&error))?;
-        let response = self.start_request(request).await?;
+        let response = self.0.send(request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let status = response.status();
             return Err(error_from_message(format!("the stream answers {status}")));
@@ -180,18 +183,6 @@ impl HttpClient {
         let io = TokioIo::new(upgraded.map_err(|error| transport_error(&error))?);
         let config = WebSocketConfig::default().read_buffer_size(SOCKET_READ_BUFFER);
         Ok(WebSocketStream::from_raw_socket(io, Role::Client, Some(config)).await)
-    }
-
-    /// Sends a request and reads the response head.
-    async fn start_request(
-        &self,
-        request: Request<Full<Bytes>>,
-    ) -> Result<Response<Incoming>, TransportError> {
-        let response = self.0.request(request).await;
-        response.map_err(|error| TransportError {
-            is_unsent: error.is_connect() || is_canceled(&error),
-            ..transport_error(&error)
-        })
     }
 }
 
@@ -229,21 +220,9 @@ fn build_request(
     })
 }
 
-/// Returns whether the connection closed before any of the request was written.
-fn is_canceled(error: &legacy::Error) -> bool {
-    let cause = error.source().and_then(|cause| cause.downcast_ref());
-    cause.is_some_and(hyper::Error::is_canceled)
-}
-
-/// Converts an error, including its chain of sources, since the outermost message says little.
-fn transport_error(error: &(dyn Error + 'static)) -> TransportError {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    error_from_message(text)
+/// Converts an error, including its chain of sources.
+fn transport_error(error: &dyn Error) -> TransportError {
+    error_from_message(error_chain(error))
 }
 
 fn error_from_message(message: String) -> TransportError {

@@ -37,14 +37,14 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 
 /// TCP connector for hyper's HTTP client. TLS is layered on top of it.
 #[derive(Clone, Copy, Debug)]
-pub struct Dialer {
+pub(crate) struct Dialer {
     /// Total time allowed for DNS resolution and all connection attempts.
     connect_timeout: Duration,
 }
 
 impl Dialer {
     /// Creates a connector that gives up after `connect_timeout`.
-    pub fn new(connect_timeout: Duration) -> Self {
+    pub(crate) fn new(connect_timeout: Duration) -> Self {
         Self { connect_timeout }
     }
 }

@@ -4,6 +4,7 @@ pub mod clock;
 pub mod cookies;
 pub mod dial;
 pub mod histogram;
+pub mod http_client;
 pub mod id;
 pub mod json_object;
 pub mod locks;

@@ -148,6 +148,16 @@ fn builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Err
     Ok(builder.with_no_client_auth())
 }
 
+/// Returns the public CA certificates that browsers trust.
+pub fn public_roots() -> RootCertStore {
+    RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned())
+}
+
+/// Returns only the CA certificates in `ca_file`, or the public ones if there is no file.
+pub fn trusted_roots(ca_file: Option<&Path>) -> Result<RootCertStore, String> {
+    ca_file.map_or_else(|| Ok(public_roots()), load_root_store)
+}
+
 /// Builds a TLS client configuration that trusts the CA certificates in `roots`.
 pub fn client_config(roots: RootCertStore) -> Result<ClientConfig, rustls::Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));

@@ -1,6 +1,6 @@
 //! ACME errors and their classification.
 
-use std::{error::Error, io};
+use std::io;
 
 use hyper::StatusCode;
 use instant_acme::Problem;
@@ -9,6 +9,7 @@ use super::{
     certificate::CertificateError,
     schedule::{RATE_LIMIT_BACKOFF_SECS, order_state},
 };
+use crate::http_client::HttpError;
 
 /// Error from obtaining a certificate. The current certificate is unaffected.
 #[derive(Debug, thiserror::Error)]
@@ -168,7 +169,7 @@ fn problem_type(problem: &Problem) -> &str {
 #[error("request to the CA at {host} failed: {reason}")]
 pub(super) struct TransportError {
     pub(super) host: String,
-    pub(super) reason: Box<dyn Error + Send + Sync>,
+    pub(super) reason: HttpError,
 }
 
 /// An HTTP error response from the CA or from a proxy in front of it.

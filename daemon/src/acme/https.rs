@@ -1,7 +1,6 @@
 //! HTTPS client for the CA. Each request has its own connection and a timeout.
 
 use std::{
-    error::Error,
     future::Future,
     path::Path,
     pin::Pin,
@@ -10,15 +9,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::{
-    HeaderMap, Request, Response, StatusCode, Uri,
-    client::conn::http1,
-    header::{HOST, HeaderValue, RETRY_AFTER},
+    HeaderMap, Request, Response, StatusCode,
+    header::{HeaderValue, RETRY_AFTER},
 };
-use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
-use rustls::{RootCertStore, pki_types::ServerName};
 use serde::Deserialize;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_rustls::TlsConnector;
@@ -28,7 +24,7 @@ use super::{
     run_blocking_io,
     schedule::ari::LONG_RETRY_SECS,
 };
-use crate::{config, dial, locks::lock, tls};
+use crate::{config, http_client::fetch_once, locks::lock, tls};
 
 /// Timeout for one request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,8 +34,6 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Cap on `Retry-After`. A value of more than a year is assumed to be a mistake.
 const MAX_RETRY_AFTER_SECS: i64 = 365 * 86_400;
-
-type BoxError = Box<dyn Error + Send + Sync>;
 
 /// HTTP client used by `instant_acme`. Cheap to clone.
 #[derive(Clone)]
@@ -66,10 +60,7 @@ impl HttpsClient {
 
     /// Creates a client that trusts only the certificates in `ca_file`, or else the public roots.
     fn new(ca_file: Option<&Path>) -> Result<Self, AcmeError> {
-        let roots = match ca_file {
-            None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-            Some(file) => tls::load_root_store(file).map_err(AcmeError::CaCerts)?,
-        };
+        let roots = tls::trusted_roots(ca_file).map_err(AcmeError::CaCerts)?;
         Ok(Self {
             tls: TlsConnector::from(Arc::new(tls::client_config(roots)?)),
             hints: Arc::default(),
@@ -91,11 +82,11 @@ impl HttpClient for HttpsClient {
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
             *lock(&https.hints) = ResponseHints::default();
-            let response =
-                tokio::time::timeout(REQUEST_TIMEOUT, send_request(&https.tls, request)).await;
-            let response = response
-                .unwrap_or_else(|_| Err(format!("no response within {REQUEST_TIMEOUT:?}").into()));
-            let response = match response {
+            let (head, body) = request.into_parts();
+            let Ok(body) = body.collect().await;
+            let request = Request::from_parts(head, Full::new(body.to_bytes()));
+            let response = fetch_once(&https.tls, request, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES);
+            let response = match response.await {
                 Ok(response) => response,
                 Err(reason) => {
                     return Err(instant_acme::Error::Other(
@@ -181,34 +172,6 @@ fn normalize_response(
         instance_url: instance.map(|it| it.instance),
         retry_after_secs: retry_after,
     }))
-}
-
-async fn send_request(
-    tls: &TlsConnector,
-    request: Request<BodyWrapper<Bytes>>,
-) -> Result<Response<Bytes>, BoxError> {
-    let (mut head, body) = request.into_parts();
-    let authority = head.uri.authority().cloned().ok_or("the URL has no host")?;
-    if head.uri.scheme_str() != Some("https") {
-        return Err("the URL does not use HTTPS".into());
-    }
-    // IPv6 addresses are enclosed in brackets.
-    let host = authority.host().trim_matches(['[', ']']).to_owned();
-    let stream = dial::connect(&host, authority.port_u16().unwrap_or(443)).await?;
-    let stream = tls.connect(ServerName::try_from(host)?, stream).await?;
-    let (mut requests, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The connection task ends when `requests` is dropped.
-    tokio::spawn(connection);
-    let host = HeaderValue::from_str(authority.as_str())?;
-    head.headers.insert(HOST, host);
-    head.uri = match head.uri.path_and_query() {
-        Some(path) => Uri::from(path.clone()),
-        None => Uri::from_static("/"),
-    };
-    let response = requests.send_request(Request::from_parts(head, body));
-    let (head, body) = response.await?.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
-    Ok(Response::from_parts(head, body.to_bytes()))
 }
 
 #[cfg(test)]

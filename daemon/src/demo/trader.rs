@@ -10,22 +10,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
+use http_body_util::Full;
 use hyper::{Method, Request, header::AUTHORIZATION};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
+use rustls::RootCertStore;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     net::TcpStream,
     process::{Child, Command},
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 use crate::{
     config::{Hook, Secret, Url},
+    http_client::{PoolConfig, PooledClient},
     random::session_id,
 };
 
@@ -126,7 +124,7 @@ impl Drop for PidFile {
 /// Handle through which the simulated market drives the exchange and the trader.
 pub(super) struct DemoTrader {
     setup: TraderSetup,
-    client: Client<HttpConnector, Full<Bytes>>,
+    client: PooledClient,
     exchange_url: String,
     _exchange_process: Child,
 }
@@ -158,9 +156,15 @@ impl DemoTrader {
         // The file contains secrets, but only this user can access the data directory.
         let settings = setup.config_toml(node, address, users);
         fs::write(setup.dir.join("trader.toml"), settings)?;
+        let client = PooledClient::new(PoolConfig {
+            // Both child processes serve plain HTTP.
+            roots: RootCertStore::empty(),
+            connect_timeout: REQUEST_TIMEOUT,
+            retry_canceled: true,
+        });
         Ok(Self {
             setup: setup.clone(),
-            client: Client::builder(TokioExecutor::new()).build_http(),
+            client: client.map_err(io::Error::other)?,
             exchange_url: address.to_owned(),
             _exchange_process: process,
         })
@@ -222,12 +226,10 @@ impl DemoTrader {
             .header(AUTHORIZATION, format!("Bearer {}", self.setup.api_key))
             .body(Full::new(Bytes::from(body.to_string())));
         let Ok(request) = request else { return };
-        let response = async {
-            if let Ok(response) = self.client.request(request).await {
-                // Drain the body, so that the connection can be reused.
-                let _ = response.into_body().collect().await;
-            }
-        };
-        let _ = timeout(REQUEST_TIMEOUT, response).await;
+        // Responses come from child processes, so they need no size limit.
+        let _ = self
+            .client
+            .fetch(request, REQUEST_TIMEOUT, usize::MAX)
+            .await;
     }
 }

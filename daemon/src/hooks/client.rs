@@ -1,16 +1,13 @@
 //! HTTP client for hooks: signs requests, and retries transient failures with exponential backoff.
 
-use std::{error::Error, pin::pin, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::{
     Method, Request, StatusCode, Uri,
     header::{CONTENT_TYPE, USER_AGENT},
 };
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
-use rustls::RootCertStore;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -20,7 +17,7 @@ use super::{
 use crate::{
     clock::now_ms,
     config::{self, Secret},
-    dial::Dialer,
+    http_client::{HttpError, PoolConfig, PooledClient, error_chain, read_body},
     tls,
 };
 
@@ -92,9 +89,19 @@ impl HookError {
     }
 }
 
+impl From<HttpError> for HookError {
+    fn from(error: HttpError) -> Self {
+        Self::Transport {
+            reason: error_chain(&error),
+            // Only a failure to connect counts as proof that the application received nothing.
+            maybe_delivered: !matches!(error, HttpError::Connect(_)),
+        }
+    }
+}
+
 /// HTTP client for one hook URL.
 pub(super) struct HookClient {
-    client: Client<HttpsConnector<Dialer>, Full<Bytes>>,
+    client: PooledClient,
     uri: Uri,
     secret: Secret,
     timeout: Duration,
@@ -102,19 +109,15 @@ pub(super) struct HookClient {
 
 impl HookClient {
     pub(super) fn new(hook: &config::Hook) -> Result<Self, String> {
-        let roots = match &hook.ca {
-            None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-            Some(file) => tls::load_root_store(file)?,
-        };
-        let tls_config = tls::client_config(roots).map_err(|error| error.to_string())?;
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls_config)
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(Dialer::new(hook.timeout));
+        let client = PooledClient::new(PoolConfig {
+            roots: tls::trusted_roots(hook.ca.as_deref())?,
+            connect_timeout: hook.timeout,
+            retry_canceled: true,
+        });
+        let client = client.map_err(|error| error.to_string())?;
         let secret = hook.secret.clone().ok_or("no secret is configured")?;
         Ok(Self {
-            client: Client::builder(TokioExecutor::new()).build(connector),
+            client,
             uri: hook
                 .url
                 .expose()
@@ -172,9 +175,11 @@ impl HookClient {
             .header(USER_AGENT, concat!("tidings/", env!("CARGO_PKG_VERSION")))
             .header("Tidings-Signature", signature)
             .body(Full::new(body.clone()))
-            .map_err(|error| transport_error(&error, false))?;
-        let response = self.client.request(request).await;
-        let response = response.map_err(|error| transport_error(&error, !error.is_connect()))?;
+            .map_err(|error| HookError::Transport {
+                reason: error_chain(&error),
+                maybe_delivered: false,
+            })?;
+        let response = self.client.send(request).await?;
         let status = response.status();
         if status.is_redirection() {
             return Err(HookError::Redirect(status));
@@ -182,10 +187,7 @@ impl HookClient {
         if !status.is_success() {
             return Err(HookError::Status(status));
         }
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
-        let body = body.collect().await;
-        let body = body.map_err(|error| transport_error(&*error, true))?;
-        Ok(body.to_bytes())
+        Ok(read_body(response, MAX_RESPONSE_BYTES).await?.into_body())
     }
 }
 
@@ -206,22 +208,4 @@ async fn with_extending_timeout(
             return Err(HookError::Timeout);
         }
     }
-}
-
-fn transport_error(error: &dyn Error, maybe_delivered: bool) -> HookError {
-    HookError::Transport {
-        reason: error_chain(error),
-        maybe_delivered,
-    }
-}
-
-/// Formats an error with its chain of sources, since the outermost message alone is rarely useful.
-fn error_chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }

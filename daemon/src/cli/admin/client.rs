@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
+use http_body_util::{BodyExt, Full};
 use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Request, Response};
 use serde_json::Value;
 use tokio::net::UnixStream;
 
 use super::AdminError;
+use crate::http_client::{Connection, HttpError, read_body, with_timeout};
 use crate::{app::admin_rpc::AdminCall, cli::backup::write_chunk};
 
 /// Response size limit, far above a page of sessions or the user list of a large node.
@@ -28,7 +27,7 @@ type HttpParts = (&'static str, String, Option<Value>);
 
 /// A connection to the admin socket.
 pub(super) struct Client {
-    requests: SendRequest<Full<Bytes>>,
+    connection: Connection,
     socket: PathBuf,
 }
 
@@ -72,13 +71,9 @@ impl Client {
                     error,
                 },
             })?;
-        let (requests, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| no_response(socket, &error))?;
-        // The task ends when `requests` is dropped. Connection errors are reported to each request.
-        tokio::spawn(connection);
+        let connection = Connection::handshake(stream).await;
         Ok(Self {
-            requests,
+            connection: connection.map_err(|error| no_response(socket, error))?,
             socket: socket.to_owned(),
         })
     }
@@ -104,61 +99,30 @@ impl Client {
             .header(HOST, "tidings")
             .body(Full::default())
             .expect("the path is valid");
-        let timed_out = || {
-            no_response(
-                &self.socket,
-                &format!("timed out after {REQUEST_TIMEOUT:?}"),
-            )
-        };
-        let response =
-            tokio::time::timeout(REQUEST_TIMEOUT, self.requests.send_request(request)).await;
-        let response = response
-            .map_err(|_| timed_out())?
-            .map_err(|error| no_response(&self.socket, &error))?;
-        let status = response.status();
-        let mut body = response.into_body();
-        if !status.is_success() {
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-            let body = body
-                .map_err(|error| no_response(&self.socket, &error))?
-                .to_bytes();
-            let json = serde_json::from_slice(&body).unwrap_or(Value::Null);
-            return Err(rejection(status, &json).into());
+        let failed = |error| no_response(&self.socket, error);
+        let response = with_timeout(REQUEST_TIMEOUT, self.connection.send(request)).await;
+        let response = response.map_err(failed)?;
+        if !response.status().is_success() {
+            let response = read_body(response, MAX_RESPONSE_BYTES).await;
+            return Err(rejection(&response.map_err(failed)?).into());
         }
+        let mut body = response.into_body();
         loop {
-            let frame = tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await;
-            match frame.map_err(|_| timed_out())? {
-                Some(Ok(frame)) => {
-                    if let Some(bytes) = frame.data_ref() {
-                        write_chunk(out, bytes)?;
-                    }
-                }
-                Some(Err(error)) => return Err(no_response(&self.socket, &error).into()),
-                None => return Ok(()),
+            // The timeout applies to each frame, because a backup can be arbitrarily large.
+            let frame = with_timeout(REQUEST_TIMEOUT, async {
+                let frame = body.frame().await.transpose();
+                frame.map_err(|error| HttpError::Incomplete(error.into()))
+            });
+            let Some(frame) = frame.await.map_err(failed)? else {
+                return Ok(());
+            };
+            if let Some(bytes) = frame.data_ref() {
+                write_chunk(out, bytes)?;
             }
         }
     }
 
-    async fn request(&mut self, parts: HttpParts) -> Result<Value, ClientError> {
-        let exchange = tokio::time::timeout(REQUEST_TIMEOUT, self.exchange(parts)).await;
-        let (status, body) = exchange.map_err(|_| {
-            no_response(
-                &self.socket,
-                &format!("timed out after {REQUEST_TIMEOUT:?}"),
-            )
-        })??;
-        let json = serde_json::from_slice(&body).unwrap_or(Value::Null);
-        if status.is_success() {
-            Ok(json)
-        } else {
-            Err(rejection(status, &json))
-        }
-    }
-
-    async fn exchange(
-        &mut self,
-        (method, path, body): HttpParts,
-    ) -> Result<(StatusCode, Bytes), ClientError> {
+    async fn request(&mut self, (method, path, body): HttpParts) -> Result<Value, ClientError> {
         let body = body
             .map(|body| Bytes::from(body.to_string()))
             .unwrap_or_default();
@@ -169,18 +133,26 @@ impl Client {
             .header(CONTENT_TYPE, "application/json")
             .body(Full::new(body))
             .expect("escaped paths are valid");
-        let response = self.requests.send_request(request).await;
-        let response = response.map_err(|error| no_response(&self.socket, &error))?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-            .collect()
-            .await;
-        let body = body.map_err(|error| no_response(&self.socket, &error))?;
-        Ok((status, body.to_bytes()))
+        let response = self
+            .connection
+            .fetch(request, REQUEST_TIMEOUT, MAX_RESPONSE_BYTES)
+            .await
+            .map_err(|error| no_response(&self.socket, error))?;
+        if response.status().is_success() {
+            Ok(json_body(&response))
+        } else {
+            Err(rejection(&response))
+        }
     }
 }
 
-fn rejection(status: StatusCode, json: &Value) -> ClientError {
+/// Parses the body as JSON, or returns `Null`.
+fn json_body(response: &Response<Bytes>) -> Value {
+    serde_json::from_slice(response.body()).unwrap_or(Value::Null)
+}
+
+fn rejection(response: &Response<Bytes>) -> ClientError {
+    let (status, json) = (response.status(), json_body(response));
     let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
     ClientError::Rejected {
         code: field("code").unwrap_or_else(|| status.as_str().to_owned()),
@@ -188,10 +160,13 @@ fn rejection(status: StatusCode, json: &Value) -> ClientError {
     }
 }
 
-fn no_response(socket: &Path, reason: &dyn std::fmt::Display) -> ClientError {
+fn no_response(socket: &Path, error: HttpError) -> ClientError {
     ClientError::NoResponse {
         socket: socket.to_owned(),
-        reason: reason.to_string(),
+        reason: match error {
+            HttpError::Timeout(timeout) => format!("timed out after {timeout:?}"),
+            error => error.to_string(),
+        },
     }
 }
 

@@ -1,0 +1,47 @@
+//! HTTP/1.1 client for all outgoing requests of the daemon and the trader.
+//!
+//! | item | connections |
+//! |---|---|
+//! | [`PooledClient`] | HTTP or HTTPS, kept open and reused |
+//! | [`fetch_once`] | HTTPS, a new connection for each request |
+//! | [`Connection`] | one stream that the caller has opened, such as a Unix socket |
+//!
+//! `fetch` reads a whole response within a timeout and a size limit. `send` returns after the
+//! response head and has neither, for callers that stream the body or upgrade the connection.
+//! Redirects are never followed, and a request that may have been sent is never retried.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
+use hyper::{Response, body::Incoming};
+
+mod connection;
+mod error;
+mod pool;
+#[cfg(test)]
+mod tests;
+
+pub use connection::{Connection, fetch_once};
+pub use error::{HttpError, error_chain};
+pub use pool::{PoolConfig, PooledClient};
+
+/// Reads the body of `response`. Fails if it is larger than `max_bytes`.
+pub async fn read_body(
+    response: Response<Incoming>,
+    max_bytes: usize,
+) -> Result<Response<Bytes>, HttpError> {
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, max_bytes).collect().await;
+    let body = body.map_err(HttpError::Incomplete)?;
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+/// Awaits `operation`, or fails with [`HttpError::Timeout`] after `timeout`.
+pub async fn with_timeout<T>(
+    timeout: Duration,
+    operation: impl Future<Output = Result<T, HttpError>>,
+) -> Result<T, HttpError> {
+    let result = tokio::time::timeout(timeout, operation).await;
+    result.map_err(|_| HttpError::Timeout(timeout))?
+}

@@ -1,0 +1,65 @@
+//! Errors of the HTTP client, classified by whether the request may have been sent.
+
+use std::{error::Error, time::Duration};
+
+use hyper_util::client::legacy;
+
+pub(super) type BoxError = Box<dyn Error + Send + Sync>;
+
+/// Error for a request that got no complete response.
+///
+/// Displays only the outermost message; [`error_chain`] adds the causes.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// No connection was established. The request was not sent.
+    #[error(transparent)]
+    Connect(BoxError),
+    /// The connection closed before any of the request was written. The request was not sent.
+    #[error(transparent)]
+    Canceled(BoxError),
+    /// The response is missing, truncated, malformed or too large. The request may have been sent.
+    #[error(transparent)]
+    Incomplete(BoxError),
+    /// The timeout expired. The request may have been sent.
+    #[error("no response within {0:?}")]
+    Timeout(Duration),
+}
+
+impl HttpError {
+    /// Returns whether the request certainly was not sent.
+    pub fn is_unsent(&self) -> bool {
+        matches!(self, Self::Connect(_) | Self::Canceled(_))
+    }
+
+    /// Classifies an error from the connection pool.
+    pub(super) fn from_pool(error: legacy::Error) -> Self {
+        let cause = error.source().and_then(|cause| cause.downcast_ref());
+        if error.is_connect() {
+            Self::Connect(error.into())
+        } else if cause.is_some_and(hyper::Error::is_canceled) {
+            Self::Canceled(error.into())
+        } else {
+            Self::Incomplete(error.into())
+        }
+    }
+
+    /// Classifies an error from an established connection.
+    pub(super) fn from_connection(error: hyper::Error) -> Self {
+        if error.is_canceled() {
+            Self::Canceled(error.into())
+        } else {
+            Self::Incomplete(error.into())
+        }
+    }
+}
+
+/// Formats an error with its chain of sources, since the outermost message alone is rarely useful.
+pub fn error_chain(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        text = format!("{text}: {error}");
+        cause = error.source();
+    }
+    text
+}
