@@ -209,11 +209,11 @@ mod tests {
         }
         let twice = format!("[[hooks]]\n{good}[[hooks]]\n{good}");
         assert!(read(&twice).unwrap_err().to_string().contains("two hooks"));
-        for url in ["ftp://a/b", "/b", "https://user:word@a/b"] {
+        for url in ["ftp://a/b", "/b", "https://user:hunter2@a/b"] {
             let text = good.replace("https://app.example/hook", url);
             let refused = read(&format!("[[hooks]]\n{text}")).unwrap_err().to_string();
             assert!(
-                refused.contains("hooks.url = ***") && !refused.contains("word"),
+                refused.contains("hooks.url = ***") && !refused.contains("hunter2"),
                 "{refused}"
             );
         }
