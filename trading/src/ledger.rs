@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `replay` | extracts trades from the journal |
 //! | `dates` | dates them by the broker's fills |
+//! | `fee_allocation` | allocates the broker's fees to them |
 //! | `cost_basis` | finds positions that the trades do not explain |
 //! | `profit` | computes realized profit and loss |
 //! | `export` | writes the statement as JSON or CSV |
@@ -24,11 +25,13 @@ use crate::{
 mod cost_basis;
 mod dates;
 mod export;
+mod fee_allocation;
 mod profit;
 mod replay;
 
 pub(crate) use cost_basis::{Holdings, POSITION_LAG_MS};
 pub(crate) use dates::OwnFills;
+pub(crate) use fee_allocation::assign_fees;
 pub(crate) use profit::compute_entries;
 pub(crate) use replay::JournalReplay;
 

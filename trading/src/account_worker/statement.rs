@@ -7,7 +7,6 @@ use tokio::time::timeout;
 use super::{AccountStatus, AccountWorker, lock, now_ms};
 use crate::{
     broker::Position,
-    fees,
     ledger::{self, JournalReplay, Ledger, Statement},
 };
 
@@ -39,7 +38,7 @@ impl AccountWorker {
         let read_holdings = lock(&self.holdings).reader();
         let holdings = read_holdings()?;
         let (mut ledger, known) = (self.ledger_reader()()?, self.known_fees()?);
-        fees::assign_fees(&mut ledger, &known);
+        ledger::assign_fees(&mut ledger, &known);
         Ok(Statement {
             account: self.name.clone(),
             entries: ledger::compute_entries(ledger.trades, &holdings),
