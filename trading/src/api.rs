@@ -23,18 +23,20 @@ use crate::{
     notifier,
     oauth::{LoginError, OAuth},
     order::{Order, OrderRequest},
-    order_json, serve,
+    order_json,
     settings::{ApiKeys, Authorization, Scope, Secret},
 };
 
 mod accounts;
 mod flatten;
 mod health;
+mod reload;
 mod requests;
 mod strict;
 mod trades;
 
 pub(crate) use accounts::{AccountChange, AccountCommand};
+pub(crate) use reload::{ReloadOutcome, ReloadRequest};
 use requests::{LoginCallback, SettleBody};
 pub(crate) use requests::{NewOrderBody, ReplaceOrderBody};
 pub(crate) use strict::{RequestId, from_object};
@@ -55,7 +57,7 @@ pub(crate) struct Api {
     pub(crate) data_dir: PathBuf,
     pub(crate) journal: Journal,
     /// Channel for requesting a settings reload.
-    pub(crate) reload: mpsc::Sender<serve::ReloadRequest>,
+    pub(crate) reload: mpsc::Sender<ReloadRequest>,
     pub(crate) account_commands: mpsc::Sender<AccountCommand>,
 }
 

@@ -27,7 +27,6 @@ mod reload;
 mod supervisor;
 
 pub(crate) use connect::build_broker;
-pub(crate) use reload::ReloadRequest;
 
 /// Capacity of the queue of account changes. Further requests wait for space.
 const MAX_QUEUED_ACCOUNT_COMMANDS: usize = 64;

@@ -13,11 +13,11 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-use super::{ReloadRequest, ServeError, build_broker};
+use super::{ServeError, build_broker};
 use crate::{
     account_store::AccountStore,
     account_worker::AccountWorker,
-    api::{AccountCommand, Api},
+    api::{AccountCommand, Api, ReloadRequest},
     book::JournalRecord,
     client::HttpClient,
     discord::DiscordWebhook,
