@@ -36,11 +36,11 @@ pub(crate) use notices::Notice;
 use self::{external_trades::FillLog, halt::HaltFiles, holdings::HoldingsLog};
 use crate::{
     book::{JournalRecord, OrderBook},
-    broker::{AccountSnapshot, Broker, BrokerError},
+    broker::{AccountSnapshot, Broker, BrokerError, logins},
     files,
     journal::{Journal, JournalWriteError},
     locks::lock,
-    log, logins,
+    log,
     metrics::Metrics,
     order::{
         BrokerCapabilities, ListedOrder, Order, OrderEvent, OrderNotification, OrderRequest,

@@ -21,6 +21,7 @@ use crate::{
 mod account;
 pub(crate) mod alpaca;
 pub(crate) mod ibkr;
+pub(crate) mod logins;
 mod rate_limit;
 pub(crate) mod schwab;
 

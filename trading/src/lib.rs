@@ -13,7 +13,7 @@
 //! | `login_reminder`, `discord` | login expiry reminders; notifications for operators |
 //! | `metrics`, `log` | metrics; logging to standard error |
 //! | `files` | crash-safe small files |
-//! | `account_store`, `logins`, `cipher` | encrypted storage of accounts and broker logins |
+//! | `account_store`, `cipher` | encrypted storage of accounts |
 //! | `broker` | clients for Alpaca, Schwab and Interactive Brokers |
 //! | `book`, `order` | PURE: order state machine and scheduling |
 //! | `settings` | the settings file |
@@ -53,7 +53,6 @@ mod ledger;
 mod limits;
 mod log;
 mod login_reminder;
-mod logins;
 mod metrics;
 mod notifier;
 mod oauth;

@@ -11,10 +11,9 @@ use tidings_common::random;
 use uuid::Uuid;
 
 use crate::{
-    broker::{BrokerError, Credentials},
+    broker::{BrokerError, Credentials, logins::BrokerLogin},
     client::HttpClient,
     locks::lock,
-    logins::BrokerLogin,
     timestamp::now_ms,
 };
 

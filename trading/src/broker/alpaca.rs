@@ -26,14 +26,13 @@ use self::parse::{
 };
 use super::{
     AccountSnapshot, Broker, BrokerError, Credentials, Position, SIMULATED_HEADER, UpdateCallback,
-    decimal_or_zero, parse_decimal, rate_limit::RequestLimiter,
+    decimal_or_zero, logins::BrokerLogin, parse_decimal, rate_limit::RequestLimiter,
 };
 use crate::{
     client::HttpClient,
     fees::Charge,
     fill::FillPage,
     hours::MarketHours,
-    logins::BrokerLogin,
     order::{FillTotals, ListedOrder, Order, OrderReport, StreamUpdate},
     order_types::{BracketExits, OrderType, TrailOffset},
     timestamp,

@@ -33,15 +33,14 @@ use self::{
     tickets::order_body,
 };
 use super::{
-    AccountSnapshot, Broker, BrokerError, Credentials, UpdateCallback, rate_limit::RequestLimiter,
-    select_account,
+    AccountSnapshot, Broker, BrokerError, Credentials, UpdateCallback, logins::BrokerLogin,
+    rate_limit::RequestLimiter, select_account,
 };
 use crate::{
     client::{ClientResponse, HttpClient},
     fees::Charge,
     fill::FillPage,
     hours::MarketHours,
-    logins::BrokerLogin,
     order::{BrokerStatus, ListedOrder, Order, OrderReport},
     order_types::OrderType,
     timestamp,

@@ -8,10 +8,10 @@ use crate::{
         Broker, Credentials,
         alpaca::{Alpaca, Auth},
         ibkr::{Ibkr, IbkrCredentials},
+        logins::BrokerLogin,
         schwab::Schwab,
     },
     client::HttpClient,
-    logins::BrokerLogin,
 };
 
 /// A broker client, or the reason why it is not configured.

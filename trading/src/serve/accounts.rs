@@ -9,7 +9,8 @@ use super::Supervisor;
 use crate::{
     account_store::{AccountFields, AccountStore, StoredAccount},
     api::{AccountChange, ApiError, ApiResult, bad_request, list_orders, not_found},
-    files, log, logins,
+    broker::logins,
+    files, log,
     settings::{Account, SettingsError},
 };
 

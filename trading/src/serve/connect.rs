@@ -7,10 +7,10 @@ use crate::{
         Broker, Credentials,
         alpaca::{Alpaca, Auth},
         ibkr::{Ibkr, IbkrCredentials},
+        logins::{self, BrokerLogin},
         schwab::Schwab,
     },
     client::HttpClient,
-    logins::{self, BrokerLogin},
     oauth::{OAuthAccount, Provider},
     settings::{Account, BrokerName, Environment, Secret},
 };

@@ -8,7 +8,8 @@ use sd_notify::NotifyState;
 use super::Supervisor;
 use crate::{
     api::ReloadOutcome,
-    log, logins,
+    broker::logins,
+    log,
     settings::{Account, Settings, SettingsError},
 };
 

@@ -12,10 +12,9 @@ use tokio::sync::Mutex;
 
 use super::{super::rate_limit::RequestLimiter, BrokerError, Credentials, parse::parse_error};
 use crate::{
-    broker::TokenError,
+    broker::{TokenError, logins::BrokerLogin},
     client::{ClientResponse, HttpClient},
     clock::BrokerClock,
-    logins::BrokerLogin,
     timestamp::now_ms,
 };
 

@@ -8,10 +8,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    broker::BrokerError, cipher::Cipher, files, locks::lock, log, settings::Secret,
-    timestamp::now_ms,
-};
+use super::BrokerError;
+use crate::{cipher::Cipher, files, locks::lock, log, settings::Secret, timestamp::now_ms};
 
 /// Lifetime of a Schwab login. Refreshing tokens does not extend it.
 const SCHWAB_LOGIN_LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
