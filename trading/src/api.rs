@@ -42,8 +42,10 @@ pub(crate) use requests::{NewOrderBody, ReplaceOrderBody};
 pub(crate) use strict::{RequestId, from_object};
 use strict::{parse_body, reject_ignored_input};
 
-/// Default and maximum number of orders in a list response.
-const LIST_LIMITS: (usize, usize) = (100, 1_000);
+/// Default number of orders in a list response.
+const DEFAULT_LIST_LIMIT: usize = 100;
+/// Maximum number of orders in a list response.
+const MAX_LIST_LIMIT: usize = 1_000;
 
 #[derive(Clone)]
 pub(crate) struct Api {
@@ -262,7 +264,7 @@ impl Api {
                 let limit = request
                     .query("limit")
                     .map_err(bad_request)?
-                    .unwrap_or(LIST_LIMITS.0);
+                    .unwrap_or(DEFAULT_LIST_LIMIT);
                 let state: Option<String> = request.query("state").map_err(bad_request)?;
                 let is_open = match state.as_deref() {
                     None | Some("all") => false,
@@ -271,7 +273,7 @@ impl Api {
                 };
                 Ok((
                     StatusCode::OK,
-                    list_orders(self.worker(name)?, is_open, limit.min(LIST_LIMITS.1)).collect(),
+                    list_orders(self.worker(name)?, is_open, limit.min(MAX_LIST_LIMIT)).collect(),
                 ))
             }
             ("GET", ["orders", id]) => {

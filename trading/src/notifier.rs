@@ -23,9 +23,10 @@ use crate::{
     settings::Gateway,
 };
 
-/// Initial and maximum delay of the exponential backoff between retries.
-const RETRY_BACKOFF_RANGE: (Duration, Duration) =
-    (Duration::from_millis(100), Duration::from_secs(5));
+/// Initial delay of the exponential backoff between retries.
+const INITIAL_RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// Maximum delay between retries.
+const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// Number of attempts after which a notice is dropped.
 const MAX_NOTICE_ATTEMPTS: u32 = 20;
 /// Changes within this time are combined into one portfolio update.
@@ -140,7 +141,7 @@ impl Notifier {
                     Ok(()) => break,
                     // Older gateways lack this route.
                     Err(GatewayError::Status(StatusCode::NOT_FOUND, _)) => break,
-                    Err(_) => tokio::time::sleep(RETRY_BACKOFF_RANGE.1).await,
+                    Err(_) => tokio::time::sleep(MAX_RETRY_BACKOFF).await,
                 }
             }
         }
@@ -148,11 +149,11 @@ impl Notifier {
 
     /// Posts with exponential backoff until the gateway accepts the request.
     async fn send_with_retry(&self, worker: &AccountWorker, route: &str, id: &Value, body: &Value) {
-        let mut backoff = RETRY_BACKOFF_RANGE.0;
+        let mut backoff = INITIAL_RETRY_BACKOFF;
         while let Err(reason) = self.post_to_user(worker, route, id.as_str(), body).await {
             worker.set_notify_error(Some(reason.to_string()));
             tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(RETRY_BACKOFF_RANGE.1);
+            backoff = (backoff * 2).min(MAX_RETRY_BACKOFF);
         }
         worker.set_notify_error(None);
     }
@@ -176,7 +177,7 @@ impl Notifier {
             };
             worker.is_portfolio_synced.store(is_synced, Relaxed);
             if !is_synced {
-                tokio::time::sleep(RETRY_BACKOFF_RANGE.1).await;
+                tokio::time::sleep(MAX_RETRY_BACKOFF).await;
                 traded.notify_one();
             }
         }

@@ -34,9 +34,10 @@ const MAX_QUEUED_ACCOUNT_COMMANDS: usize = 64;
 const MAX_QUEUED_RELOADS: usize = 8;
 /// Time for which a finished order stays in the journal and in memory.
 const ARCHIVE_AFTER: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// Interval between checks for journal compaction, and the minimum number of old orders that
-/// triggers one.
-const COMPACTION_INTERVAL_AND_MIN_ORDERS: (Duration, usize) = (Duration::from_secs(3_600), 1_000);
+/// Interval between checks for journal compaction.
+const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Minimum number of old orders that triggers a compaction.
+const MIN_ORDERS_TO_COMPACT: usize = 1_000;
 
 /// Error that prevents the trader from starting or continuing.
 #[derive(Debug, thiserror::Error)]
@@ -161,7 +162,7 @@ impl BackgroundTasks {
             let (count, all) = (old.iter().map(BTreeSet::len).sum::<usize>(), workers.iter());
             let all: usize = all.map(|worker| worker.book().orders().count()).sum();
             // Compaction rewrites the whole journal, so wait until it is worthwhile.
-            if count >= COMPACTION_INTERVAL_AND_MIN_ORDERS.1.max(all / 4) {
+            if count >= MIN_ORDERS_TO_COMPACT.max(all / 4) {
                 let orders = workers.iter().zip(&old).flat_map(|(worker, old)| {
                     old.iter().map(|id| (worker.name.clone(), id.clone()))
                 });
@@ -176,7 +177,7 @@ impl BackgroundTasks {
                     }
                 }
             }
-            tokio::time::sleep(COMPACTION_INTERVAL_AND_MIN_ORDERS.0).await;
+            tokio::time::sleep(COMPACTION_CHECK_INTERVAL).await;
         }
     }
 }

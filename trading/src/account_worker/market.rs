@@ -12,9 +12,10 @@ use crate::{
     order_types::TimeInForce,
 };
 
-/// Maximum interval between refreshes of the market hours, and the retry delay after a failure.
-const HOURS_REFRESH_AND_RETRY_INTERVALS: (Duration, Duration) =
-    (Duration::from_secs(3_600), Duration::from_secs(60));
+/// Maximum interval between refreshes of the market hours.
+const HOURS_REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Delay before a failed refresh of the market hours is retried.
+const HOURS_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Time for which a queued order is not reported as waiting for the rate limit.
 const QUEUE_GRACE_MS: u64 = 1_000;
 
@@ -38,10 +39,10 @@ impl AccountWorker {
             // Refresh just after the open or close.
             let left = left.map(|left| left + Duration::from_secs(1));
             let delay = match hours {
-                Some(_) => left.map_or(HOURS_REFRESH_AND_RETRY_INTERVALS.0, |left| {
-                    left.min(HOURS_REFRESH_AND_RETRY_INTERVALS.0)
+                Some(_) => left.map_or(HOURS_REFRESH_INTERVAL, |left| {
+                    left.min(HOURS_REFRESH_INTERVAL)
                 }),
-                None => HOURS_REFRESH_AND_RETRY_INTERVALS.1,
+                None => HOURS_RETRY_DELAY,
             };
             sleep(delay).await;
         }

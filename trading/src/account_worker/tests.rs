@@ -17,7 +17,7 @@ use rust_decimal::Decimal;
 use super::*;
 use crate::{
     broker::UpdateCallback,
-    order::{BrokerStatus as Broker_, OrderReport},
+    order::{BrokerStatus, OrderReport},
     order_types::{OrderType, Side},
     settings::Settings,
 };
@@ -39,7 +39,7 @@ impl Broker for JournalCheckingBroker {
         self.accepted.fetch_add(1, Relaxed);
         Ok(OrderReport {
             id: order.id.clone(),
-            status: Broker_::Filled,
+            status: BrokerStatus::Filled,
             raw_status: "filled".into(),
             filled: order.quantity(),
             cost: Decimal::ONE,

@@ -14,8 +14,10 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// Interval between status reports to the gateway, and maximum number of accounts in a report.
-const REPORT_INTERVAL_AND_MAX_ACCOUNTS: (Duration, usize) = (Duration::from_secs(2), 200);
+/// Interval between status reports to the gateway.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum number of accounts in a status report.
+const MAX_REPORTED_ACCOUNTS: usize = 200;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Number of days before a broker login expires from which its user is reminded.
 const LOGIN_REMINDER_DAYS: u64 = 2;
@@ -54,7 +56,7 @@ impl Api {
             let (_, mut body) = api.detailed_health();
             if let Some(accounts) = body["accounts"].as_array_mut() {
                 accounts.sort_by_key(|it| it["state"] == "ok" && it["flattenResult"].is_null());
-                accounts.truncate(REPORT_INTERVAL_AND_MAX_ACCOUNTS.1);
+                accounts.truncate(MAX_REPORTED_ACCOUNTS);
             }
             body["accountsInAll"] = json!(api.workers.len());
             // A gateway that may place orders (it has the hook secret) may also flatten.
@@ -73,7 +75,7 @@ impl Api {
             }
             let is_idle = handled_ids.is_empty();
             tokio::time::sleep(if is_idle {
-                REPORT_INTERVAL_AND_MAX_ACCOUNTS.0
+                REPORT_INTERVAL
             } else {
                 COMMAND_ACK_DELAY
             })

@@ -10,8 +10,10 @@ use crate::{
     timestamp::now_ms,
 };
 
-/// Default and maximum of `validFor`: how many seconds an order may wait to be sent.
-const VALID_FOR_SECS: (u64, u64) = (60, 86_400);
+/// Default of `validFor`, the time for which an order may wait to be sent.
+const DEFAULT_VALID_FOR_SECS: u64 = 60;
+/// Maximum of `validFor`.
+const MAX_VALID_FOR_SECS: u64 = 86_400;
 
 /// Body of a request to place an order.
 #[derive(Deserialize)]
@@ -100,9 +102,9 @@ fn reject_unused_prices(
 
 /// Converts `validFor` seconds into a send deadline, in ms since the Unix epoch.
 fn valid_until(valid_for: Option<u64>) -> Result<u64, String> {
-    match valid_for.unwrap_or(VALID_FOR_SECS.0) {
-        valid_for if valid_for > VALID_FOR_SECS.1 => {
-            Err(format!("validFor may be at most {}", VALID_FOR_SECS.1))
+    match valid_for.unwrap_or(DEFAULT_VALID_FOR_SECS) {
+        valid_for if valid_for > MAX_VALID_FOR_SECS => {
+            Err(format!("validFor may be at most {MAX_VALID_FOR_SECS}"))
         }
         valid_for => Ok(now_ms() + valid_for * 1_000),
     }

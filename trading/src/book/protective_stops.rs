@@ -6,9 +6,11 @@ use rust_decimal::Decimal;
 use super::{OrderBook, RECENT_WINDOW_MS};
 use crate::order::{Order, OrderEvent, OrderReport, OrderState};
 
-/// Time for which the broker's positions are rechecked before concluding that nothing is held, and
-/// the interval between checks. The position list lags behind fills.
-const POSITION_CHECK_WINDOW_AND_INTERVAL_MS: (u64, u64) = (60_000, 5_000);
+/// Time for which the broker's positions are rechecked before concluding that nothing is held. The
+/// position list lags behind fills.
+const POSITION_CHECK_WINDOW_MS: u64 = 60_000;
+/// Interval between checks of the broker's positions.
+const POSITION_CHECK_INTERVAL_MS: u64 = 5_000;
 /// Time that a broker is given to cancel one exit after the other has filled.
 const OCO_CANCEL_GRACE_MS: u64 = 10_000;
 
@@ -114,16 +116,12 @@ impl OrderBook {
         // Replacement stops that the broker has not accepted.
         let missed = self.open().filter_map(|order| {
             let (since, quantity) = order.missing_stop()?;
-            Some((
-                since + POSITION_CHECK_WINDOW_AND_INTERVAL_MS.0,
-                order,
-                quantity,
-            ))
+            Some((since + POSITION_CHECK_WINDOW_MS, order, quantity))
         });
         let next_check_at = |order: &Order| {
-            order.unprotected_checks.map_or(0, |(_, last)| {
-                last + POSITION_CHECK_WINDOW_AND_INTERVAL_MS.1
-            })
+            order
+                .unprotected_checks
+                .map_or(0, |(_, last)| last + POSITION_CHECK_INTERVAL_MS)
         };
         lost.chain(missed)
             .map(move |(at, order, quantity)| (at.max(next_check_at(order)), order, quantity))
@@ -144,7 +142,7 @@ impl OrderBook {
         let held = held.map(|held| held * order.request.side.closed_position_sign());
         match held {
             Some(held) if held > Decimal::ZERO => Some(OrderEvent::Unprotected(quantity.min(held))),
-            _ if now < since + POSITION_CHECK_WINDOW_AND_INTERVAL_MS.0 => None,
+            _ if now < since + POSITION_CHECK_WINDOW_MS => None,
             // The position was closed externally.
             Some(_) => Some(OrderEvent::Unprotected(Decimal::ZERO)),
             None => Some(OrderEvent::Unprotected(quantity)),

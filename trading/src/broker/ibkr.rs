@@ -73,8 +73,10 @@ pub(crate) use auth::IbkrCredentials;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(50);
 /// Maximum number of confirmation prompts for one order.
 const MAX_CONFIRMATIONS: usize = 20;
-/// Number of positions per page, and maximum number of pages read.
-const POSITIONS_PAGE_SIZE_AND_MAX_PAGES: (usize, usize) = (100, 100);
+/// Number of positions in a full page.
+const POSITIONS_PER_PAGE: usize = 100;
+/// Maximum number of pages of positions that are read.
+const MAX_POSITION_PAGES: usize = 100;
 
 pub(crate) struct Ibkr {
     client: IbkrClient,
@@ -225,10 +227,10 @@ impl Ibkr {
                 .await,
         );
         let mut all = vec![];
-        for page in 0..POSITIONS_PAGE_SIZE_AND_MAX_PAGES.1 {
+        for page in 0..MAX_POSITION_PAGES {
             self.ready().await;
             let found = rows(self.client.get(&format!("{path}/{page}")).await?)?;
-            let is_last = found.len() < POSITIONS_PAGE_SIZE_AND_MAX_PAGES.0;
+            let is_last = found.len() < POSITIONS_PER_PAGE;
             all.extend(found);
             if is_last {
                 return Ok(all);

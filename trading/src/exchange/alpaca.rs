@@ -21,7 +21,7 @@ use super::{
     faults::Fault,
     market::Market,
     run_with_fault,
-    venue::{Customer, RateLimitStatus, Venue},
+    venue::{Customer, RateLimit, RateLimitStatus, Venue},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
@@ -92,8 +92,11 @@ pub(super) async fn handle_request(venue: &Venue, request: &HttpRequest) -> Opti
     .await
 }
 
-/// Alpaca's rate limit per account: the number of requests and the window.
-const RATE_LIMIT: (u32, Duration) = (200, Duration::from_secs(60));
+/// Alpaca's rate limit per account.
+const RATE_LIMIT: RateLimit = RateLimit {
+    requests: 200,
+    window: Duration::from_secs(60),
+};
 
 /// Authenticates a request and counts it. Returns the fault to inject and the rate limit status.
 fn authenticate(

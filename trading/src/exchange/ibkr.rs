@@ -20,7 +20,7 @@ use super::{
     market::Market,
     order::{Order, OrderLink},
     run_with_fault,
-    venue::{Customer, Venue, VenueState},
+    venue::{Customer, RateLimit, Venue, VenueState},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
@@ -36,9 +36,16 @@ mod trades;
 pub(super) use sessions::Sessions;
 pub(super) use streamer::stream;
 
-/// Rate limits (requests and window) for direct access and for access through the gateway.
-const DIRECT_RATE_LIMIT: (u32, Duration) = (50, Duration::from_secs(1));
-const GATEWAY_RATE_LIMIT: (u32, Duration) = (10, Duration::from_secs(1));
+/// Rate limit for direct access.
+const DIRECT_RATE_LIMIT: RateLimit = RateLimit {
+    requests: 50,
+    window: Duration::from_secs(1),
+};
+/// Rate limit for access through IBKR's gateway.
+const GATEWAY_RATE_LIMIT: RateLimit = RateLimit {
+    requests: 10,
+    window: Duration::from_secs(1),
+};
 const POSITIONS_PER_PAGE: usize = 100;
 
 /// An account's key and secret.

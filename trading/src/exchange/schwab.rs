@@ -24,7 +24,7 @@ use super::{
     market::Market,
     order::{Order, OrderLink},
     run_with_fault,
-    venue::{Customer, Venue},
+    venue::{Customer, RateLimit, Venue},
 };
 use crate::{
     http::{self, HttpRequest, HttpResponse},
@@ -48,8 +48,11 @@ pub(super) use streamer::stream;
 const LOCATION_BASE_URL: &str = "https://api.schwabapi.com/trader/v1";
 /// An account's order ids count up from this value plus one.
 const ORDER_ID_BASE: usize = 1_000_000_000;
-/// Schwab's rate limit per account: the number of requests and the window.
-const RATE_LIMIT: (u32, Duration) = (120, Duration::from_secs(60));
+/// Schwab's rate limit per account.
+const RATE_LIMIT: RateLimit = RateLimit {
+    requests: 120,
+    window: Duration::from_secs(60),
+};
 
 /// Status, body and `Location` header of a response, or the status and message of an error.
 type ApiResult = Result<(StatusCode, Value, Option<String>), (StatusCode, String)>;

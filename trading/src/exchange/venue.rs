@@ -52,6 +52,13 @@ pub(super) struct Customer {
     request_times: VecDeque<Instant>,
 }
 
+/// Maximum number of requests in a sliding window.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RateLimit {
+    pub(super) requests: u32,
+    pub(super) window: Duration,
+}
+
 /// An account's rate limit status after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RateLimitStatus {
@@ -150,12 +157,14 @@ impl VenueState {
     pub(super) fn count_request(
         &mut self,
         key: &str,
-        broker_limit: (u32, Duration),
+        broker_limit: RateLimit,
     ) -> Option<RateLimitStatus> {
         let (limit, window) = self
             .config
             .requests_per_minute
-            .map_or(broker_limit, |rate| (rate, MINUTE));
+            .map_or((broker_limit.requests, broker_limit.window), |rate| {
+                (rate, MINUTE)
+            });
         let customer = self.customers.get_mut(key)?;
         (limit > 0).then(|| customer.count_request(limit, window, Instant::now()))
     }
@@ -245,9 +254,13 @@ mod tests {
         );
         assert_eq!([remaining(60), remaining(61)], [(0, false), (0, true)]);
         state.authenticate("b", "secret").unwrap();
+        let broker_limit = RateLimit {
+            requests: 9,
+            window: MINUTE,
+        };
         assert_eq!(
             state
-                .count_request("b", (9, MINUTE))
+                .count_request("b", broker_limit)
                 .map(|status| status.remaining),
             Some(1)
         );

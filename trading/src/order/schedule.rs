@@ -10,13 +10,19 @@ use super::{
 pub(crate) const MAX_IN_FLIGHT_MS: u64 = 70_000;
 /// Time for which an order declared not placed is still polled, in case it appears.
 const MISSING_ORDER_SEARCH_MS: u64 = 24 * 3_600_000;
-/// Minimum and maximum backoff between polls, and the poll interval for an order that the broker
-/// reports as missing.
-const POLL_BACKOFF_MS: (u64, u64, u64) = (200, 10_000, 60_000);
+/// Initial backoff between polls or resends.
+const MIN_BACKOFF_MS: u64 = 200;
+/// Maximum backoff between polls or resends.
+const MAX_BACKOFF_MS: u64 = 10_000;
+/// Poll interval for an order that the broker reports as missing. Also the maximum backoff between
+/// cancel requests.
+const SLOW_POLL_INTERVAL_MS: u64 = 60_000;
 /// Initial backoff between cancel requests.
 const CANCEL_RETRY_MS: u64 = 2_000;
-/// Time for which a passed cover check is valid, and the delay before repeating a failed one.
-const COVER_CHECK_TTL_AND_RETRY_MS: (u64, u64) = (10_000, 1_000);
+/// Time for which a passed cover check is valid.
+const COVER_CHECK_TTL_MS: u64 = 10_000;
+/// Delay before a failed cover check is repeated.
+const COVER_CHECK_RETRY_MS: u64 = 1_000;
 
 impl Order {
     /// Returns the next action and its due time. `poll` is the poll interval for a working order,
@@ -44,8 +50,7 @@ impl Order {
         poll: u64,
         may_send: bool,
     ) -> Option<(u64, OrderAction)> {
-        let (min_backoff, max_backoff, slow_poll) = POLL_BACKOFF_MS;
-        let backoff = |attempts: u32| (min_backoff << attempts.min(10)).min(max_backoff);
+        let backoff = |attempts: u32| (MIN_BACKOFF_MS << attempts.min(10)).min(MAX_BACKOFF_MS);
         let is_late =
             |terms: &ReplaceRequest| now > terms.valid_until && !self.is_canceling_for_replace;
         // While sending is halted, do not cancel an order to replace it.
@@ -64,7 +69,7 @@ impl Order {
             OrderState::Queued
                 if may_send && self.needs_cover_check() && !self.has_fresh_cover_check(now) =>
             {
-                let retry_at = self.cover_checked_at + COVER_CHECK_TTL_AND_RETRY_MS.1;
+                let retry_at = self.cover_checked_at + COVER_CHECK_RETRY_MS;
                 Some((retry_at.max(self.created_at), OrderAction::CheckCover))
             }
             OrderState::Queued if may_send && self.unsent_count == 0 => {
@@ -98,16 +103,17 @@ impl Order {
                 Some((0, self.cancel_or_modify()))
             }
             OrderState::Working if should_end && self.needs_poll => {
-                Some((self.polled_at + min_backoff, OrderAction::Poll))
+                Some((self.polled_at + MIN_BACKOFF_MS, OrderAction::Poll))
             }
             OrderState::Working if should_end => {
                 // Back off, since some cancels complete only when the market opens.
-                let backoff = (CANCEL_RETRY_MS << (self.poll_count / 2).min(10)).min(slow_poll);
+                let backoff =
+                    (CANCEL_RETRY_MS << (self.poll_count / 2).min(10)).min(SLOW_POLL_INTERVAL_MS);
                 Some((self.cancel_sent_at + backoff, self.cancel_or_modify()))
             }
             OrderState::Working => Some((self.polled_at + poll, OrderAction::Poll)),
             OrderState::NotPlaced if now < self.abandoned_at + MISSING_ORDER_SEARCH_MS => {
-                Some((self.polled_at + slow_poll, OrderAction::Poll))
+                Some((self.polled_at + SLOW_POLL_INTERVAL_MS, OrderAction::Poll))
             }
             OrderState::NeedsReview | OrderState::Refused | OrderState::NotPlaced => None,
             OrderState::Filled
@@ -154,7 +160,7 @@ impl Order {
     }
 
     fn has_fresh_cover_check(&self, now: u64) -> bool {
-        self.is_covered && now < self.cover_checked_at + COVER_CHECK_TTL_AND_RETRY_MS.0
+        self.is_covered && now < self.cover_checked_at + COVER_CHECK_TTL_MS
     }
 
     /// Records the result of a cover check: `None` if it passed, otherwise the reason.

@@ -2,8 +2,6 @@
 
 use super::*;
 
-const OPEN: (i64, BrokerStatus) = (0, BrokerStatus::Open);
-
 /// Creates a book that holds five shares, with OCO order "p" (take-profit and stop) sent for them.
 fn oco_fixture() -> Fixture {
     let mut fixture = Fixture::new(None);
@@ -23,6 +21,10 @@ fn oco_report(profit: (i64, BrokerStatus), loss: (i64, BrokerStatus)) -> OrderRe
     }
 }
 
+fn both_legs_open() -> OrderReport {
+    oco_report((0, BrokerStatus::Open), (0, BrokerStatus::Open))
+}
+
 /// Builds the report of a repriced stop: broker order "n", which replaced order "l".
 fn moved_stop(old: OrderReport) -> OrderReport {
     OrderReport {
@@ -35,10 +37,13 @@ fn moved_stop(old: OrderReport) -> OrderReport {
 #[test]
 fn oco_order_tracks_both_legs() {
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", both_legs_open());
     assert_eq!(fixture.state("p.loss"), OrderState::Working);
     // The stop triggered, but the take-profit is reported as canceled first.
-    fixture.poll("p", oco_report((0, BrokerStatus::Canceled), OPEN));
+    fixture.poll(
+        "p",
+        oco_report((0, BrokerStatus::Canceled), (0, BrokerStatus::Open)),
+    );
     assert_eq!(fixture.state("p"), OrderState::Working);
     fixture.poll(
         "p",
@@ -56,7 +61,7 @@ fn oco_order_tracks_both_legs() {
     // Both legs are canceled, which leaves the shares unprotected.
     let mut fixture = oco_fixture();
     let over = (0, BrokerStatus::Canceled);
-    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", both_legs_open());
     fixture.poll("p", oco_report(over, over));
     assert_eq!(
         next_non_poll_action(&mut fixture),
@@ -70,7 +75,7 @@ fn oco_order_tracks_both_legs() {
 #[test]
 fn partial_take_profit_fill_may_cancel_the_stop() {
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", both_legs_open());
     let part = oco_report((2, BrokerStatus::Open), (0, BrokerStatus::Canceled));
     fixture.poll("p", part.clone());
     // Poll again, since the remainder may have been sold at the same moment.
@@ -82,8 +87,8 @@ fn partial_take_profit_fill_may_cancel_the_stop() {
 
     // Other brokers reduce the stop by the quantity sold.
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
-    let mut part = oco_report((2, BrokerStatus::Open), OPEN);
+    fixture.poll("p", both_legs_open());
+    let mut part = oco_report((2, BrokerStatus::Open), (0, BrokerStatus::Open));
     part.legs[0].current_terms = terms_at_broker(3, None);
     fixture.poll("p", part);
     assert_eq!(
@@ -97,7 +102,7 @@ fn partial_take_profit_fill_may_cancel_the_stop() {
 #[test]
 fn replaced_stop_is_followed_and_its_late_fills_count() {
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", both_legs_open());
     fixture.request_replace("p.loss", stop_at(9), 5);
     assert_eq!(next_non_poll_action(&mut fixture), OrderAction::Modify);
     fixture.poll(
@@ -144,8 +149,11 @@ fn orphaned_exit_is_canceled() {
             .next()
     };
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
-    fixture.poll("p", oco_report((5, BrokerStatus::Filled), OPEN));
+    fixture.poll("p", both_legs_open());
+    fixture.poll(
+        "p",
+        oco_report((5, BrokerStatus::Filled), (0, BrokerStatus::Open)),
+    );
     assert_eq!(
         orphan_id(&fixture),
         None,
@@ -170,9 +178,12 @@ fn orphaned_exit_is_canceled() {
 
     // Canceling the take-profit also cancels the stop.
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", both_legs_open());
     fixture.apply("p", OrderEvent::CancelRequested);
-    fixture.poll("p", oco_report((0, BrokerStatus::Canceled), OPEN));
+    fixture.poll(
+        "p",
+        oco_report((0, BrokerStatus::Canceled), (0, BrokerStatus::Open)),
+    );
     assert_eq!(fixture.state("p"), OrderState::Canceled);
     fixture.now += 10_000;
     fixture.poll("p.loss", report("l", 0, 0, BrokerStatus::Open));
@@ -182,7 +193,7 @@ fn orphaned_exit_is_canceled() {
 #[test]
 fn take_profit_fill_cancels_stop_with_pending_replace() {
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
+    fixture.poll("p", both_legs_open());
     fixture.request_replace("p.loss", stop_at(9), 5);
     fixture.poll(
         "p",
@@ -196,8 +207,8 @@ fn take_profit_fill_cancels_stop_with_pending_replace() {
 #[test]
 fn rejected_oco_replacement_reports_unprotected_position() {
     let mut fixture = oco_fixture();
-    fixture.poll("p", oco_report(OPEN, OPEN));
-    let mut moved_stop = oco_report(OPEN, OPEN);
+    fixture.poll("p", both_legs_open());
+    let mut moved_stop = both_legs_open();
     moved_stop.legs[0].current_terms = terms_at_broker(5, Some(9));
     fixture.poll("p", moved_stop);
     // A price is modified in place; if the broker rejects that, the old price stays.

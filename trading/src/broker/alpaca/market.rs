@@ -7,9 +7,10 @@ use serde_json::Value;
 use super::{Alpaca, decimal_or_zero};
 use crate::{broker::BrokerError, hours::MarketHours, timestamp};
 
-/// Host suffix of the real Alpaca, and its market data URL. The simulated exchange serves market
-/// data at its main URL.
-const MARKET_DATA_SUFFIX_AND_URL: (&str, &str) = (".alpaca.markets", "https://data.alpaca.markets");
+/// Host suffix that distinguishes the real Alpaca from the simulated exchange.
+const ALPACA_HOST_SUFFIX: &str = ".alpaca.markets";
+/// URL of Alpaca's market data API. The simulated exchange serves market data at its main URL.
+const MARKET_DATA_URL: &str = "https://data.alpaca.markets";
 
 impl Alpaca {
     /// Fetches a stock's last trade price, falling back to the midpoint of its quote.
@@ -17,8 +18,8 @@ impl Alpaca {
         &self,
         symbol: &str,
     ) -> Result<Option<Decimal>, BrokerError> {
-        let url = match self.url.ends_with(MARKET_DATA_SUFFIX_AND_URL.0) {
-            true => MARKET_DATA_SUFFIX_AND_URL.1,
+        let url = match self.url.ends_with(ALPACA_HOST_SUFFIX) {
+            true => MARKET_DATA_URL,
             false => &self.url,
         };
         let path = format!("/v2/stocks/{symbol}/trades/latest");

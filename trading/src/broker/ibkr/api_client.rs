@@ -34,12 +34,6 @@ const RATE_LIMIT_PENALTY: Duration = Duration::from_secs(15 * 60);
 const SESSION_READY_TIMEOUT_SECS: u32 = 10;
 /// Delay before trying again to open a session that was unavailable.
 const SESSION_RETRY_DELAY: Duration = Duration::from_secs(20);
-/// Problem and remedy when another application holds the user's only session.
-const COMPETING_SESSION: [&str; 2] = [
-    "the user is logged in elsewhere, in the broker's app for instance, and that session is not taken away",
-    "log out there",
-];
-const NOT_LOGGED_IN: [&str; 2] = ["nobody is logged in at the broker", "log in there"];
 
 pub(super) struct IbkrClient {
     http: HttpClient,
@@ -174,7 +168,7 @@ impl IbkrClient {
                     self.rate_limiter.ready().await;
                 }
                 _ if is_unauthorized || needs_session => {
-                    return Err(action_required(NOT_LOGGED_IN));
+                    return Err(not_logged_in_error());
                 }
                 StatusCode::TOO_MANY_REQUESTS => {
                     self.rate_limiter.pause(RATE_LIMIT_PENALTY);
@@ -268,7 +262,7 @@ impl IbkrClient {
         for _ in 0..SESSION_READY_TIMEOUT_SECS {
             // A competing session is reported with status 200.
             if status["competing"] == true {
-                return Err(action_required(COMPETING_SESSION));
+                return Err(competing_session_error());
             }
             if status["authenticated"] == true {
                 // Order endpoints fail until the accounts have been listed.
@@ -279,7 +273,7 @@ impl IbkrClient {
             sleep(Duration::from_secs(1)).await;
             status = request(Method::POST, "/iserver/auth/status", json!({})).await?;
         }
-        Err(action_required(NOT_LOGGED_IN))
+        Err(not_logged_in_error())
     }
 
     /// Lists the portfolio accounts once per session, as IBKR requires. Returns them if they were
@@ -343,10 +337,20 @@ impl IbkrClient {
     }
 }
 
-fn action_required([problem, remedy]: [&str; 2]) -> BrokerError {
+/// Returns the error for when another application holds the user's only session.
+fn competing_session_error() -> BrokerError {
     BrokerError::ActionRequired {
-        problem: problem.into(),
-        remedy: remedy.into(),
+        problem: "the user is logged in elsewhere, in the broker's app for instance, and that \
+                  session is not taken away"
+            .into(),
+        remedy: "log out there".into(),
+    }
+}
+
+fn not_logged_in_error() -> BrokerError {
+    BrokerError::ActionRequired {
+        problem: "nobody is logged in at the broker".into(),
+        remedy: "log in there".into(),
     }
 }
 

@@ -18,9 +18,11 @@ const MAX_CLOSED_DAYS: i64 = 8;
 const EXCHANGE_TIME_ZONE: &str = "America/New_York";
 
 const LAST_PRICE_FIELD: &str = "31";
-/// Number of snapshot requests, and the delay between them. The first request for a contract only
-/// starts collecting data.
-const SNAPSHOT_ATTEMPTS_AND_DELAY: (u32, Duration) = (4, Duration::from_millis(500));
+/// Maximum number of snapshot requests for one price. The first request for a contract only starts
+/// collecting data.
+const MAX_SNAPSHOT_ATTEMPTS: u32 = 4;
+/// Delay between snapshot requests.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Ibkr {
     /// Fetches a stock's last trade price.
@@ -33,12 +35,12 @@ impl Ibkr {
         let contract = self.contract_id(symbol).await?;
         let path =
             format!("/iserver/marketdata/snapshot?conids={contract}&fields={LAST_PRICE_FIELD}");
-        for _ in 0..SNAPSHOT_ATTEMPTS_AND_DELAY.0 {
+        for _ in 0..MAX_SNAPSHOT_ATTEMPTS {
             let found = self.client.get(&path).await?;
             if let Some(price) = parse_last_price(&found[0]) {
                 return Ok(Some(price));
             }
-            sleep(SNAPSHOT_ATTEMPTS_AND_DELAY.1).await;
+            sleep(SNAPSHOT_RETRY_DELAY).await;
             self.client.rate_limiter.ready().await;
         }
         Ok(None)

@@ -8,16 +8,18 @@ use crate::{
     order_types::{OrderType, Side, TimeInForce, TrailOffset},
 };
 
-/// Maximum order id length for plain and for OCO orders. IBKR allows client ids of 64 characters,
-/// and replacements and OCO stops add a suffix.
-const MAX_ID_LENGTHS: (usize, usize) = (60, 55);
+/// Maximum length of an order id. IBKR allows client ids of 64 characters, and replacements add a
+/// suffix.
+const MAX_ORDER_ID_LENGTH: usize = 60;
+/// Maximum length of an OCO order's id, to which its stop adds another suffix.
+const MAX_OCO_ORDER_ID_LENGTH: usize = 55;
 
 /// Builds the body for a new order and its exits. Fails if IBKR does not support such an order.
 pub(super) fn order_body(order: &Order, account: &str, contract: u64) -> Result<Value, String> {
     let request = &order.request;
     let max_length = match request.oco_stop {
-        None => MAX_ID_LENGTHS.0,
-        Some(_) => MAX_ID_LENGTHS.1,
+        None => MAX_ORDER_ID_LENGTH,
+        Some(_) => MAX_OCO_ORDER_ID_LENGTH,
     };
     if order.id.len() > max_length {
         return Err(format!(

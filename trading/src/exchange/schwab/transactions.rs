@@ -17,9 +17,10 @@ use super::{
 };
 use crate::{http, json_fields::decimal_to_json, order_types::Side};
 
-/// Schwab's documented limits: "Maximum number of transactions in response is 3000. Maximum date
-/// range is 1 year."
-const QUERY_LIMITS: (usize, Duration) = (3_000, Duration::from_secs(366 * 24 * 3_600));
+/// Maximum number of transactions in a response, as documented by Schwab.
+const MAX_TRANSACTIONS: usize = 3_000;
+/// Maximum date range of a query: one year, as documented by Schwab.
+const MAX_DATE_RANGE: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// An account's transaction ids count from this value.
 const TRANSACTION_ID_BASE: usize = 80_000_000_000;
 
@@ -41,7 +42,7 @@ impl TransactionQuery {
         );
         if to
             .duration_since(from)
-            .is_ok_and(|range| range > QUERY_LIMITS.1)
+            .is_ok_and(|range| range > MAX_DATE_RANGE)
         {
             return Err("the date range is longer than a year".into());
         }
@@ -85,7 +86,7 @@ impl TransactionQuery {
                        "netAmount": decimal_to_json(*cash), "transferItems": []})
             })
         });
-        trades.chain(transfers).take(QUERY_LIMITS.0).collect()
+        trades.chain(transfers).take(MAX_TRANSACTIONS).collect()
     }
 }
 
