@@ -1,4 +1,5 @@
-//! Checks the layering: each module may use only those listed before it in `src/lib.rs`.
+//! Checks the layering: each module may use only those listed before it in the table in its
+//! program's `lib.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,9 +13,9 @@ const SOURCE_DIRS: [&str; 5] = [
     "src",
 ];
 
-/// Returns the module names from the table in `src/lib.rs`, lowest layer first.
-fn layer_order() -> Vec<String> {
-    let lib = fs::read_to_string(crate_path("src/lib.rs")).expect("the sources can be read");
+/// Returns the module names from the table in the file `table`, lowest layer first.
+fn layer_order(table: &str) -> Vec<String> {
+    let lib = fs::read_to_string(crate_path(table)).expect("the sources can be read");
     let rows = lib.lines().filter_map(|line| line.strip_prefix("//! | `"));
     let names = rows.filter_map(|row| row.split_once("` |"));
     let names = names.flat_map(|(names, _)| names.split("`, `").map(str::to_owned));
@@ -73,10 +74,21 @@ fn first_path_segments(paths: &str) -> Vec<String> {
 
 #[test]
 fn modules_depend_only_on_lower_layers() {
-    let layers = layer_order();
+    assert_layered("src/lib.rs", &SOURCE_DIRS, 200);
+}
+
+#[test]
+fn trader_modules_depend_only_on_lower_layers() {
+    assert_layered("../trading/src/lib.rs", &["../trading/src"], 150);
+}
+
+/// Asserts that the modules in `source_dirs` follow the order of the table in the file `table`,
+/// and that more than `min_files` files were checked.
+fn assert_layered(table: &str, source_dirs: &[&str], min_files: usize) {
+    let layers = layer_order(table);
     let layer_of = |name: &str| layers.iter().position(|it| it == name);
     let (mut files, mut violations) = (0, Vec::new());
-    for dir in SOURCE_DIRS {
+    for dir in source_dirs {
         let mut paths = Vec::new();
         collect_sources(&crate_path(dir), &mut paths);
         for path in paths {
@@ -97,7 +109,7 @@ fn modules_depend_only_on_lower_layers() {
                 module => module,
             };
             let own = layer_of(module);
-            let own = own.unwrap_or_else(|| panic!("{module} is not in the table of src/lib.rs"));
+            let own = own.unwrap_or_else(|| panic!("{module} is not in the table of {table}"));
             files += 1;
             for name in used_modules(&fs::read_to_string(&path).expect("the sources can be read")) {
                 if let Some(above) = layer_of(&name).filter(|other| *other > own) {
@@ -110,7 +122,7 @@ fn modules_depend_only_on_lower_layers() {
             }
         }
     }
-    assert!(files > 200, "{files}");
+    assert!(files > min_files, "{files}");
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 

@@ -1,30 +1,36 @@
 //! `tidings-trader` sends orders to brokers, and includes a simulated exchange for testing.
 //!
-//! | module | purpose |
+//! The modules are layered: each may use only those above it in this table, which
+//! `daemon/tests/layers.rs` enforces.
+//!
+//! | module | contents |
 //! |---|---|
-//! | `cli` | command-line interface |
-//! | `serve` | the running trader, which ties together the modules below |
+//! | `timestamp`, `clock` | time conversions; broker clock skew |
+//! | `log`, `metrics` | logging to standard error; metrics |
+//! | `files` | crash-safe small files |
+//! | `http`, `client` | HTTP server and client |
+//! | `order_types`, `json_fields` | PURE: basic types of orders; their fields in JSON |
+//! | `instrument` | PURE: instrument identity |
+//! | `hours` | PURE: market hours |
+//! | `fill`, `fees` | PURE: executions; fees |
+//! | `order`, `book` | PURE: order state machine and scheduling |
+//! | `order_json` | PURE: orders in JSON |
+//! | `limits` | PURE: per-account risk limits |
+//! | `ledger` | PURE: trades, their fees and realized profits |
+//! | `settings` | the settings file |
+//! | `cipher`, `account_store` | encryption of stored secrets; accounts added through the API |
+//! | `journal` | write-ahead log of order events |
+//! | `discord` | notifications for operators |
+//! | `broker` | clients for Alpaca, Schwab and Interactive Brokers; stored broker logins |
+//! | `oauth` | users' OAuth logins at brokers |
+//! | `account_worker` | executes one account's orders and reconciles them with the broker |
+//! | `notifier` | notifies users through the gateway |
 //! | `api` | HTTP API |
 //! | `hook` | orders from users' clients, forwarded by the gateway |
-//! | `notifier` | notifies users through the gateway |
-//! | `account_worker` | executes one account's orders and reconciles them with the broker |
-//! | `journal` | write-ahead log of order events |
-//! | `oauth` | users' OAuth logins at brokers |
-//! | `login_reminder`, `discord` | login expiry reminders; notifications for operators |
-//! | `metrics`, `log` | metrics; logging to standard error |
-//! | `files` | crash-safe small files |
-//! | `account_store`, `cipher` | encrypted storage of accounts |
-//! | `broker` | clients for Alpaca, Schwab and Interactive Brokers |
-//! | `book`, `order` | PURE: order state machine and scheduling |
-//! | `settings` | the settings file |
-//! | `hours` | PURE: market hours |
-//! | `ledger`, `fill`, `fees` | PURE: trades and realized profits; executions; fees |
-//! | `limits` | PURE: per-account risk limits |
-//! | `instrument` | PURE: instrument identity |
-//! | `order_json`, `json_fields`, `order_types` | PURE: orders in JSON; their basic types |
+//! | `login_reminder` | reminders of broker logins that are about to expire |
+//! | `serve` | the running trader, which ties together the modules above |
 //! | `exchange` | simulated exchange that serves the brokers' APIs |
-//! | `http`, `client` | HTTP server and client |
-//! | `timestamp`, `clock` | time conversions; broker clock skew |
+//! | `cli` | the command line |
 //!
 //! **Invariant:** no order is sent to a broker before the intent to send it is durable in the
 //! journal.
