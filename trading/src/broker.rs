@@ -162,7 +162,7 @@ pub(crate) enum BrokerError {
     #[error("the broker has another order with this id")]
     DuplicateClientId,
     /// The broker has no client ids, and each of these orders could be the one sent.
-    #[error("the broker has several such orders")]
+    #[error("several orders at the broker match this one")]
     Ambiguous(Vec<String>),
     /// The request was certainly not sent.
     #[error("{0}")]

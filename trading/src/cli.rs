@@ -200,7 +200,7 @@ pub async fn run() -> ExitCode {
     let result = match cli.command {
         Command::Serve(ConfigArg { config }) => {
             let work = serve::serve(&config, |address| {
-                print_listen_address("orders are taken", address);
+                print_listen_address("accepting orders", address);
                 // Errors are ignored: the trader may not be running under systemd.
                 let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             });
@@ -217,7 +217,7 @@ pub async fn run() -> ExitCode {
                 cash,
                 requests_per_minute,
             };
-            let announce = |address| print_listen_address("play money is traded", address);
+            let announce = |address| print_listen_address("simulated exchange listening", address);
             let work = exchange::serve(listen, settings, announce);
             let failed = |error| format!("cannot listen on {listen}: {error}");
             run_until_signal(async { Ok(work.await.map_err(failed)?) }).await

@@ -78,9 +78,9 @@ impl Api {
                 let mut workers = self.user_workers(event, named);
                 let worker = workers
                     .next()
-                    .ok_or_else(|| not_found("such account of yours"))?;
+                    .ok_or_else(|| not_found("such account for this user"))?;
                 if workers.next().is_some() {
-                    let message = "you have several accounts: name one as `account`";
+                    let message = "you have several accounts: specify one in `account`";
                     return Err(bad_request(message.into()));
                 }
                 let (_, order) = self.place(worker, from_object(argument)?).await?;
@@ -121,7 +121,7 @@ impl Api {
                     .map(|(worker, it)| worker.flatten_job_json(it));
                 let jobs: Vec<Value> = jobs.collect();
                 match jobs.is_empty() {
-                    true => Err(not_found("such account of yours")),
+                    true => Err(not_found("such account for this user")),
                     false => Ok(json!({"ok": true, "accounts": jobs})),
                 }
             }
@@ -151,7 +151,7 @@ impl Api {
             let order = worker.book().order(id)?.clone();
             (worker.account.user == event.user).then_some((&**worker, order))
         });
-        found.ok_or_else(|| not_found("such order of yours"))
+        found.ok_or_else(|| not_found("such order for this user"))
     }
 }
 

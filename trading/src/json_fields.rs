@@ -67,7 +67,8 @@ pub(crate) fn parse_time_in_force(name: &str) -> Result<TimeInForce, String> {
     let time_in_force = all
         .into_iter()
         .find(|time_in_force| time_in_force.name() == name);
-    time_in_force.ok_or_else(|| format!("{name:?} is not known: day, gtc, ioc or fok"))
+    time_in_force
+        .ok_or_else(|| format!("unknown time in force {name:?}: expected day, gtc, ioc or fok"))
 }
 
 pub(crate) fn order_type(
@@ -84,7 +85,7 @@ pub(crate) fn order_type(
             limit: parse_price(limit)?,
         }),
         other => Err(format!(
-            "{other:?} is not known: market, limit, stop or stop_limit"
+            "unknown order type {other:?}: expected market, limit, stop or stop_limit"
         )),
     }
 }
@@ -103,7 +104,7 @@ pub(crate) fn trailing_stop(
                 false => {
                     let name = percent.name;
                     return Err(format!(
-                        "{name} is above 0 and below 100, with two digits at most"
+                        "{name} must be above 0 and below 100, with at most two decimal places"
                     ));
                 }
             }

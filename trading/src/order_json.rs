@@ -52,18 +52,16 @@ pub(crate) fn render_order(account: &str, order: &Order) -> Value {
 /// Returns a human-readable description of an order's state. Programs should use `state`.
 fn state_text(order: &Order) -> &'static str {
     match order.state {
-        OrderState::Queued => "waits to be sent",
-        OrderState::Unknown => "sent, waits for the broker's answer",
-        OrderState::NeedsReview => "somebody has to say which order at the broker it is",
-        OrderState::Working if order.cancel_requested => "the broker has it, and is to cancel it",
-        OrderState::Working if order.pending_replace.is_some() => {
-            "the broker has it, and is to replace it"
-        }
-        OrderState::Working if !order.filled.is_zero() => "filled in part",
+        OrderState::Queued => "waiting to be sent",
+        OrderState::Unknown => "sent, waiting for the broker's response",
+        OrderState::NeedsReview => "needs review: select the matching order at the broker",
+        OrderState::Working if order.cancel_requested => "cancel pending",
+        OrderState::Working if order.pending_replace.is_some() => "replace pending",
+        OrderState::Working if !order.filled.is_zero() => "partially filled",
         OrderState::Working => "the broker has it",
         OrderState::Filled => "filled",
         OrderState::Canceled => "canceled",
-        OrderState::Expired => "its time is over",
+        OrderState::Expired => "expired",
         OrderState::Rejected => "rejected by the broker",
         OrderState::Refused => "not sent",
         OrderState::NotPlaced => "the broker does not have it",

@@ -94,7 +94,7 @@ async fn stress_stays_within_broker_rate_limit() {
     let stress = ["stress", "alpaca", "--seconds", "3", "--env-file", file];
     let (succeeded, output) = trader::run(&stress);
     assert!(
-        succeeded && output.contains("with our limit: 10 of 10 succeeded"),
+        succeeded && output.contains("with the rate limiter: 10 of 10 succeeded"),
         "{output}"
     );
     let (_, unthrottled) = output

@@ -166,7 +166,7 @@ impl AccountWorker {
         }
         self.log(match cancel_only {
             true => "all orders are being canceled",
-            false => "all orders are being canceled, and all positions closed",
+            false => "canceling all orders and closing all positions",
         });
         self.book().flatten_prefix = Some(job.order_id_prefix.clone());
         self.flattenings.requested.notify_one();

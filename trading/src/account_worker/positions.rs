@@ -48,7 +48,7 @@ impl AccountWorker {
         let check = |book: &mut OrderBook| book.on_unprotected_check(id, quantity, held, now_ms());
         if self.record_if(id, check).await? && held.is_none_or(|held| !held.is_zero()) {
             self.log(&format!(
-                "{quantity} {symbol} are held, and their stop {id} has ended"
+                "{quantity} {symbol} are unprotected: their stop {id} has ended"
             ));
         }
         Ok(())

@@ -11,7 +11,7 @@ pub(crate) fn select_account<'a>(
     let list = |available: &[String]| available.join(" or ");
     match (available, selected) {
         ([], _) => Err(BrokerError::Indeterminate(
-            "this login has no account".into(),
+            "the broker login has no accounts".into(),
         )),
         (available, Some(selected)) => {
             let mut matching = available.iter().filter(|number| *number == selected);
@@ -19,14 +19,20 @@ pub(crate) fn select_account<'a>(
                 .next()
                 .map(String::as_str)
                 .ok_or_else(|| BrokerError::ActionRequired {
-                    problem: format!("the login at the broker does not reach account {selected}"),
-                    remedy: format!("its `number` in the settings may be {}", list(available)),
+                    problem: format!("the broker login has no access to account {selected}"),
+                    remedy: format!(
+                        "set the account's `number` in the settings to {}",
+                        list(available)
+                    ),
                 })
         }
         ([one], None) => Ok(one),
         (several, None) => Err(BrokerError::ActionRequired {
-            problem: "the login at the broker has several accounts, and none was chosen".into(),
-            remedy: format!("set its `number` in the settings to {}", list(several)),
+            problem: "the broker login has several accounts, and none is selected".into(),
+            remedy: format!(
+                "set the account's `number` in the settings to {}",
+                list(several)
+            ),
         }),
     }
 }

@@ -143,7 +143,7 @@ impl Ibkr {
         let found = self.client.get(&format!("/trsrv/stocks?{query}")).await?;
         self.ready().await;
         if found[&name].is_null() {
-            let reason = format!("the broker does not say what {symbol} is");
+            let reason = format!("the broker returned no contract for {symbol}");
             return Err(BrokerError::Indeterminate(reason));
         }
         let number =
@@ -199,7 +199,7 @@ impl Ibkr {
             };
         }
         Err(BrokerError::Indeterminate(
-            "the broker asks on and on".into(),
+            "the broker sent too many confirmation prompts".into(),
         ))
     }
 

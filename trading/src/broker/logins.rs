@@ -108,7 +108,7 @@ impl BrokerLogin {
             problem: "nobody has logged in at the broker".into(),
             remedy: match self.cipher {
                 Some(_) => self.login_hint(),
-                None => "there is no token_key, with which logins are encrypted".into(),
+                None => "set token_key, which is required to encrypt logins".into(),
             },
         })
     }
@@ -124,7 +124,7 @@ impl BrokerLogin {
 
     fn login_hint(&self) -> String {
         match self.name.as_str() {
-            "" => "its user gets a new refresh token".into(),
+            "" => "obtain a new refresh token".into(),
             name => format!("`tidings-trader login {name}`"),
         }
     }

@@ -107,7 +107,9 @@ impl Schwab {
             let selected = select_account(&numbers, selected.as_deref())?;
             let found = all.iter().find(|(number, _)| number == selected);
             let found = found.map(|(_, hash)| hash.clone());
-            found.ok_or_else(|| BrokerError::Indeterminate("this login has no account".into()))
+            found.ok_or_else(|| {
+                BrokerError::Indeterminate("the broker login has no accounts".into())
+            })
         });
         Ok(format!("/trader/v1/accounts/{}", found.await?))
     }
@@ -239,7 +241,8 @@ impl Broker for Schwab {
             .request(Method::POST, &path, Some(&body))
             .await?;
         // The broker has the order now, so every error must be `Indeterminate`.
-        let not_visible_yet = || "the broker has taken it, and does not show it yet".to_owned();
+        let not_visible_yet =
+            || "the broker accepted the order but does not list it yet".to_owned();
         match self.find_accepted_order(order, &response).await {
             Ok(report) => report.ok_or_else(|| BrokerError::Indeterminate(not_visible_yet())),
             Err(reason) => Err(BrokerError::Indeterminate(format!(

@@ -122,7 +122,7 @@ pub(super) async fn account(command: AccountCommand) -> Result<(), CliError> {
         }
         AccountCommand::Remove(account) => {
             let response = account.request(Method::DELETE, "", None).await?;
-            outln!("{} is removed", account.name);
+            outln!("removed account {}", account.name);
             print_open_orders(&response);
         }
     }
@@ -148,9 +148,11 @@ async fn add(options: AddArgs) -> Result<(), CliError> {
     let fields = Some(without_nulls(fields));
     api_request(&config.config, Method::POST, "accounts", fields).await?;
     match needs_login {
-        true => outln!("{name} is added; its user logs in with `tidings-trader login {name}`"),
+        true => outln!("added account {name}; to log in, run `tidings-trader login {name}`"),
         false => {
-            outln!("{name} is added; `tidings-trader account list` shows whether its key works")
+            outln!(
+                "added account {name}; `tidings-trader account list` shows whether its key works"
+            )
         }
     }
     Ok(())

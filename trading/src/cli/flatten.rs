@@ -78,8 +78,8 @@ pub(super) async fn flatten(options: FlattenArgs) -> Result<(), CliError> {
 
 fn format_status(status: &Value) -> String {
     let what = match status["cancelOnly"].as_bool() {
-        Some(true) => "all orders are canceled",
-        _ => "all orders are canceled, all positions closed",
+        Some(true) => "all orders canceled",
+        _ => "all orders canceled, all positions closed",
     };
     match (status["state"].as_str(), status["reason"].as_str()) {
         (Some("ended"), None) => what.to_owned(),

@@ -115,12 +115,12 @@ pub(super) async fn stress(options: StressArgs) -> Result<(), CliError> {
         seconds.as_secs()
     );
     let report = run_load(&broker, count, seconds, true).await;
-    outln!("with our limit: {}", report.summary());
+    outln!("with the rate limiter: {}", report.summary());
     if env_name == "exchange" {
         // A real broker would block the account for exceeding its limit.
         let unlimited: Arc<dyn Broker> = find(false)?.into();
         let report = run_load(&unlimited, count * 2, seconds, false).await;
-        outln!("twice as many without it: {}", report.summary());
+        outln!("twice as many requests without it: {}", report.summary());
     }
     let is_ok = report.succeeded() * 100 >= report.results.len() * MIN_SUCCESS_PERCENT;
     match is_ok && report.latency_percentile(95) < MAX_P95_LATENCY {

@@ -357,7 +357,7 @@ fn modify_order(
             order_request.kind.name(),
         );
     if !is_same {
-        return json!({"error": "only the price, the quantity and the time in force can be changed here"});
+        return json!({"error": "only the price, quantity and time in force can be changed"});
     }
     let (quote, now) = (market.quote(&order_request.symbol), SystemTime::now());
     match account.modify(

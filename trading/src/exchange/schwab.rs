@@ -378,7 +378,7 @@ fn replace_group(
             vec![order.id, profit, loss]
         }
         (_, Some(both)) if order_request.oco_stop.is_some() => both.to_vec(),
-        _ => return Err("an order of a group is replaced together with the others here".into()),
+        _ => return Err("an order in a group can only be replaced together with the group".into()),
     };
     let (quote, now) = (market.quote(&order_request.symbol), SystemTime::now());
     match account.replace_all(&old, order_request.clone(), quote, now) {

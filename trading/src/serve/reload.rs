@@ -73,7 +73,10 @@ impl Supervisor {
         self.publish();
         match errors.is_empty() {
             true => Ok(reloaded),
-            false => Err(format!("{}; the rest is applied", errors.join("; "))),
+            false => Err(format!(
+                "{}; the other changes were applied",
+                errors.join("; ")
+            )),
         }
     }
 

@@ -51,7 +51,7 @@ pub(super) fn plan_closes(positions: &[Position], lot: Decimal) -> Vec<CloseTarg
             free
         };
         let (closable, obstacle) = if !position.instrument.is_tradable() {
-            (Decimal::ZERO, Some("only US stocks can be traded here"))
+            (Decimal::ZERO, Some("only US stocks are supported"))
         } else if !cover.is_zero() {
             (free, Some("they cover a written option"))
         } else if held < lot {

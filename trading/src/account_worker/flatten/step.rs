@@ -93,7 +93,10 @@ impl AccountWorker {
         let mut left = Vec::new();
         if job.cancel_only {
             let describe = |it: &ListedOrder| {
-                format!("order {} protects {}, and stays", it.report.id, it.symbol)
+                format!(
+                    "order {} stays open because it protects {}",
+                    it.report.id, it.symbol
+                )
             };
             left.extend(retained.iter().map(describe));
         }

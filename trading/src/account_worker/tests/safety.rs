@@ -235,7 +235,7 @@ async fn cancel_only_keeps_stop_of_other_listing() {
     with_worker("", state, async |worker, state| {
         assert_eq!(
             flatten(worker, true).await,
-            "order stop VUSD protects VUSD, and stays"
+            "order stop VUSD stays open because it protects VUSD"
         );
         assert_eq!(lock(state).canceled, ["stop AAPL"]);
     })

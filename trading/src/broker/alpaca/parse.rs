@@ -50,7 +50,7 @@ pub(super) fn parse_response(response: &ClientResponse) -> Result<Value, BrokerE
             }
         }
         (status, Err(_)) => Err(BrokerError::Indeterminate(format!(
-            "the broker answers {status}"
+            "the broker responded with {status}"
         ))),
     }
 }
@@ -71,7 +71,7 @@ pub(super) fn retry_after(response: &ClientResponse) -> Duration {
 pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     let (Some(id), Some(status)) = (order["id"].as_str(), order["status"].as_str()) else {
         return Err(BrokerError::Indeterminate(
-            "the broker's answer is no order".into(),
+            "invalid broker response: expected an order".into(),
         ));
     };
     let filled = decimal_or_zero(&order["filled_qty"]);

@@ -182,7 +182,7 @@ impl IbkrClient {
                     // Some error messages merely repeat the status.
                     let more = error.strip_prefix(status.canonical_reason().unwrap_or_default());
                     let more = more.unwrap_or(error);
-                    let text = format!("the broker answers {status} {more}");
+                    let text = format!("the broker responded with {status} {more}");
                     return Err(BrokerError::Indeterminate(text.trim_end().to_owned()));
                 }
             }
@@ -340,10 +340,10 @@ impl IbkrClient {
 /// Returns the error for when another application holds the user's only session.
 fn competing_session_error() -> BrokerError {
     BrokerError::ActionRequired {
-        problem: "the user is logged in elsewhere, in the broker's app for instance, and that \
-                  session is not taken away"
+        problem: "the user is logged in elsewhere, for example in the broker's app; the trader \
+                  does not take over that session"
             .into(),
-        remedy: "log out there".into(),
+        remedy: "log out of the other session".into(),
     }
 }
 

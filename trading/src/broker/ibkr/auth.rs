@@ -136,7 +136,7 @@ impl Authenticator {
         let payload = response.json();
         let token = payload["access_token"].as_str().map(str::to_owned);
         token.ok_or_else(|| {
-            let reason = payload["error"].as_str().unwrap_or("it gives no reason");
+            let reason = payload["error"].as_str().unwrap_or("no reason given");
             BrokerError::Unauthorized(format!("{} ({reason})", response.status))
         })
     }
@@ -149,7 +149,7 @@ fn parse_private_key(pem: &str) -> Result<RsaKeyPair, String> {
         PrivateKeyDer::Pkcs1(rsa_key) => RsaKeyPair::from_der(rsa_key.secret_pkcs1_der()),
         rsa_key => RsaKeyPair::from_pkcs8(rsa_key.secret_der()),
     };
-    pair.map_err(|error| format!("secret is no RSA key of 2048 to 4096 bits ({error})"))
+    pair.map_err(|error| format!("secret is not an RSA key of 2048 to 4096 bits ({error})"))
 }
 
 /// Signs `claims` as an RS256 JSON Web Token.
@@ -160,6 +160,6 @@ fn sign_jwt(key: &RsaKeyPair, key_id: &str, claims: &Value) -> Result<String, St
     let mut signature = vec![0; key.public().modulus_len()];
     let random = SystemRandom::new();
     key.sign(&RSA_PKCS1_SHA256, &random, text.as_bytes(), &mut signature)
-        .map_err(|_| "it cannot be signed".to_owned())?;
+        .map_err(|_| "failed to sign the token request".to_owned())?;
     Ok(format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }

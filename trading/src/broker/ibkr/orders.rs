@@ -189,7 +189,7 @@ pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     let status = any(&["order_status", "status"]).and_then(Value::as_str);
     let (Some(id), Some(status)) = (id, status) else {
         return Err(BrokerError::Indeterminate(
-            "the broker's answer is no order".into(),
+            "invalid broker response: expected an order".into(),
         ));
     };
     let size = any(&["total_size", "totalSize"]).map(decimal_or_zero);

@@ -47,7 +47,7 @@ fn order_rows(response: &Value) -> Result<Result<Vec<&Value>, OrderResponse>, Br
 }
 
 fn unidentified_order() -> BrokerError {
-    BrokerError::Indeterminate("the broker does not say which order it has taken".into())
+    BrokerError::Indeterminate("invalid broker response: expected an order id".into())
 }
 
 /// Builds the report of an accepted order from its response row.

@@ -165,7 +165,7 @@ pub(crate) async fn request_tokens(
     let response = response.map_err(|error| TokenError::Other(error.into()))?;
     let payload = response.json();
     let text = |name: &str| payload[name].as_str().map(str::to_owned);
-    let reason = || text("error").unwrap_or_else(|| "it gives no reason".into());
+    let reason = || text("error").unwrap_or_else(|| "no reason given".into());
     match (response.status.as_u16(), text("access_token")) {
         (200, Some(access_token)) => Ok(Tokens {
             access_token,
@@ -180,7 +180,9 @@ pub(crate) async fn request_tokens(
             Err(TokenError::Other(BrokerError::Unauthorized(reason())))
         }
         (400, _) => Err(TokenError::Rejected(reason())),
-        (status, _) => Err(indeterminate(format!("the login is answered {status}"))),
+        (status, _) => Err(indeterminate(format!(
+            "the token request failed with {status}"
+        ))),
     }
 }
 

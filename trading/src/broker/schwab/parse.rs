@@ -95,7 +95,7 @@ pub(super) fn parse_report(order: &Value) -> Result<OrderReport, BrokerError> {
     }
     let (Some(id), Some(status)) = (order_id(order), order["status"].as_str()) else {
         return Err(BrokerError::Indeterminate(
-            "the broker's answer is no order".into(),
+            "invalid broker response: expected an order".into(),
         ));
     };
     let filled = decimal_or_zero(&order["filledQuantity"]);

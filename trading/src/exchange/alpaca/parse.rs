@@ -56,7 +56,7 @@ impl OrderBody {
     pub(super) fn into_request(self, quote: Quote) -> Result<OrderRequest, String> {
         json_fields::validate_symbol(&self.symbol)?;
         if self.extended_hours {
-            return Err("extended hours are not kept here: it is always open".into());
+            return Err("the simulated exchange does not support extended hours".into());
         }
         let side = json_fields::parse_side(&self.side)?;
         let time_in_force = parse_time_in_force(&self.time_in_force)?;
@@ -100,7 +100,7 @@ impl OrderBody {
                 side,
                 time_in_force,
             )?),
-            Some(other) => return Err(format!("order class {other} is not known here")),
+            Some(other) => return Err(format!("unsupported order class {other}")),
         };
         let loss = match is_oco {
             true => Some(

@@ -58,10 +58,10 @@ impl Ticket {
                 match self.trailing_type.as_deref() {
                     Some("amt") => json_fields::trailing_stop(amount, none),
                     Some("%") => json_fields::trailing_stop(none, amount),
-                    _ => Err("trailingType is amt or %".into()),
+                    _ => Err("trailingType must be amt or %".into()),
                 }
             }
-            other => Err(format!("order type {other} is not known here")),
+            other => Err(format!("unsupported order type {other}")),
         }
     }
 
@@ -94,7 +94,7 @@ impl Ticket {
                 "DAY" => TimeInForce::Day,
                 "GTC" => TimeInForce::GoodTillCanceled,
                 "IOC" => TimeInForce::ImmediateOrCancel,
-                other => return Err(format!("tif {other} is not known here")),
+                other => return Err(format!("unsupported tif {other}")),
             },
             quantity: json_fields::parse_quantity("quantity", self.quantity)?,
             exits,
@@ -107,7 +107,7 @@ impl Ticket {
     /// Combines two tickets, a take-profit and a stop for the same shares, into an OCO request.
     fn to_oco_request(&self, other: &Self) -> Result<OrderRequest, String> {
         if self.parent_id.is_some() || other.parent_id.is_some() {
-            return Err("a group without an entry has no parentId".into());
+            return Err("a group without an entry order must not have a parentId".into());
         }
         let (profit, loss) = match self.kind()? {
             OrderType::Limit { .. } => (self, other),
@@ -118,7 +118,9 @@ impl Ticket {
             |request: &OrderRequest| (request.symbol.clone(), request.side, request.quantity);
         let is_pair = matches!(profit.kind, OrderType::Limit { .. }) && loss.kind.is_stop();
         if !is_pair || shares(&profit) != shares(&loss) {
-            return Err("a group is a limit and a stop for the same shares here".into());
+            return Err(
+                "a group must be a limit order and a stop order for the same shares".into(),
+            );
         }
         Ok(OrderRequest {
             oco_stop: Some((loss.kind, loss.client_id)),
@@ -184,14 +186,14 @@ impl OrdersBody {
             [one, other] => {
                 let is_exit = |exit: &&Ticket| exit.parent_id == entry.name && exit.name.is_none();
                 if entry.name.is_none() || ![one, other].iter().all(is_exit) {
-                    return Err("exits name their entry as parentId, and have no cOID".into());
+                    return Err("exits must have their entry order as parentId, and no cOID".into());
                 }
                 match (one.kind()?, other.kind()?) {
                     (profit @ OrderType::Limit { .. }, loss) => Some((profit, loss)),
                     (loss, profit) => Some((profit, loss)),
                 }
             }
-            _ => return Err("an order has two exits here, or none".into()),
+            _ => return Err("an order must have two exits or none".into()),
         };
         entry.order_request(exits)
     }

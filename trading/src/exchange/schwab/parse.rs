@@ -56,7 +56,7 @@ impl OrderBody {
     /// Order: One Cancels Another».
     fn into_oco_request(self) -> Result<OrderRequest, String> {
         if self.order_type.is_some() || !self.order_leg_collection.is_empty() {
-            return Err("an OCO is its two children, and nothing by itself".into());
+            return Err("an OCO must have only child orders, and no legs of its own".into());
         }
         let both = self
             .child_order_strategies
@@ -66,17 +66,17 @@ impl OrderBody {
         let (profit, loss) = match <[OrderRequest; 2]>::try_from(both) {
             Ok([one, other]) if matches!(one.kind, OrderType::Limit { .. }) => (one, other),
             Ok([one, other]) => (other, one),
-            Err(_) => return Err("an OCO has two children".into()),
+            Err(_) => return Err("an OCO must have two children".into()),
         };
         let shares =
             |request: &OrderRequest| (request.symbol.clone(), request.side, request.quantity);
         let is_plain =
             |request: &OrderRequest| request.exits.is_none() && request.oco_stop.is_none();
         if !is_plain(&profit) || !is_plain(&loss) || shares(&profit) != shares(&loss) {
-            return Err("both orders of an OCO are about the same shares here".into());
+            return Err("both orders of an OCO must be for the same shares".into());
         }
         if !matches!(profit.kind, OrderType::Limit { .. }) || !loss.kind.is_stop() {
-            return Err("an OCO by itself is a LIMIT and a stop here".into());
+            return Err("a standalone OCO must be a LIMIT order and a stop order".into());
         }
         Ok(OrderRequest {
             oco_stop: Some((loss.kind, None)),
@@ -88,14 +88,14 @@ impl OrderBody {
         let exits = match self.order_strategy_type.as_str() {
             "SINGLE" if self.child_order_strategies.is_empty() => None,
             "TRIGGER" => Some(self.exits()?),
-            other => return Err(format!("orderStrategyType {other} is not known here")),
+            other => return Err(format!("unsupported orderStrategyType {other}")),
         };
         let (kind, side) = (self.kind()?, self.side()?);
         let [leg] = &self.order_leg_collection[..] else {
-            return Err("orderLegCollection has one leg here".into());
+            return Err("orderLegCollection must have exactly one leg".into());
         };
         if leg.instrument.asset_type != "EQUITY" {
-            return Err("only EQUITY is traded here".into());
+            return Err("only EQUITY is supported".into());
         }
         let JsonDecimal(quantity) = leg.quantity;
         if !quantity.fract().is_zero() {
@@ -112,7 +112,7 @@ impl OrderBody {
             return Err("tag is not allowed".into());
         }
         if self.session.as_deref() != Some("NORMAL") {
-            return Err("session must be NORMAL here".into());
+            return Err("session must be NORMAL".into());
         }
         Ok(OrderRequest {
             client_id: None,
@@ -143,7 +143,7 @@ impl OrderBody {
         match leg.map(|leg| leg.instruction.as_str()) {
             Some("BUY" | "BUY_TO_COVER") => Ok(Side::Buy),
             Some("SELL" | "SELL_SHORT") => Ok(Side::Sell),
-            other => Err(format!("instruction {other:?} is not known here")),
+            other => Err(format!("unsupported instruction {other:?}")),
         }
     }
 
@@ -153,7 +153,7 @@ impl OrderBody {
             Some("GOOD_TILL_CANCEL") => Ok(TimeInForce::GoodTillCanceled),
             Some("IMMEDIATE_OR_CANCEL") => Ok(TimeInForce::ImmediateOrCancel),
             Some("FILL_OR_KILL") => Ok(TimeInForce::FillOrKill),
-            other => Err(format!("duration {other:?} is not known here")),
+            other => Err(format!("unsupported duration {other:?}")),
         }
     }
 
@@ -164,7 +164,7 @@ impl OrderBody {
             Some("STOP") => "stop",
             Some("STOP_LIMIT") => "stop_limit",
             Some("TRAILING_STOP") => return self.trail(),
-            other => return Err(format!("orderType {other:?} is not known here")),
+            other => return Err(format!("unsupported orderType {other:?}")),
         };
         json_fields::order_type(
             name,
@@ -177,32 +177,32 @@ impl OrderBody {
         let offset = PriceField::new("stopPriceOffset", self.stop_price_offset);
         let none = PriceField::new(offset.name, None);
         if !matches!(self.stop_price_link_basis.as_deref(), Some("BID" | "ASK")) {
-            return Err("stopPriceLinkBasis is BID or ASK here".into());
+            return Err("stopPriceLinkBasis must be BID or ASK".into());
         }
         match self.stop_price_link_type.as_deref() {
             Some("VALUE") => json_fields::trailing_stop(offset, none),
             Some("PERCENT") => json_fields::trailing_stop(none, offset),
-            other => Err(format!("stopPriceLinkType {other:?} is not known here")),
+            other => Err(format!("unsupported stopPriceLinkType {other:?}")),
         }
     }
 
     /// Returns the two exits that a TRIGGER order activates, the take-profit first.
     fn exits(&self) -> Result<(OrderType, OrderType), String> {
         let [oco] = &self.child_order_strategies[..] else {
-            return Err("a TRIGGER has one child here".into());
+            return Err("a TRIGGER must have exactly one child".into());
         };
         let [one, other] = &oco.child_order_strategies[..] else {
-            return Err("an OCO has two children".into());
+            return Err("an OCO must have two children".into());
         };
         let sides = (one.side()?, other.side()?);
         let closing_side = self.side()?.opposite();
         match (one.kind()?, other.kind()?) {
             _ if sides != (closing_side, closing_side) => {
-                Err("exits close what the first order opens".into())
+                Err("exits must close the position that the first order opens".into())
             }
             (profit @ OrderType::Limit { .. }, loss) => Ok((profit, loss)),
             (loss, profit @ OrderType::Limit { .. }) => Ok((profit, loss)),
-            _ => Err("one of the exits is a LIMIT here".into()),
+            _ => Err("one of the exits must be a LIMIT order".into()),
         }
     }
 }
