@@ -100,7 +100,7 @@ fn assert_layered(table: &str, source_dirs: &[&str], min_files: usize) {
                 .next()
                 .expect("the sources can be read")
                 .to_str()
-                .unwrap();
+                .expect("file names are UTF-8");
             let module = match first.trim_end_matches(".rs") {
                 // A crate root declares all of its modules.
                 "lib" | "main" => continue,
