@@ -25,8 +25,11 @@ use crate::{
 /// Maximum client events, inbound and outbound, that a shard reports per second.
 const EVENTS_PER_SECOND: u32 = 100;
 
-/// Rate per second and burst size for reports of socket and room changes.
-const CHANGE_RATE_AND_BURST: (u32, u32) = (250, 1000);
+/// Sustained rate at which a shard reports socket and room changes.
+const CHANGES_PER_SECOND: u32 = 250;
+
+/// Maximum socket and room changes that a shard reports in one burst.
+const MAX_CHANGE_BURST: u32 = 1000;
 
 /// A shard's reporting state while an Admin UI is connected.
 pub(super) struct AdminWatch {
@@ -47,11 +50,7 @@ impl ShardState {
                 queue: queue.clone(),
                 admin_namespace: self.plane.room_index.namespaces.intern(&queue.namespace),
                 event_limiter: TokenBucket::new(EVENTS_PER_SECOND, EVENTS_PER_SECOND, now),
-                change_limiter: TokenBucket::new(
-                    CHANGE_RATE_AND_BURST.0,
-                    CHANGE_RATE_AND_BURST.1,
-                    now,
-                ),
+                change_limiter: TokenBucket::new(CHANGES_PER_SECOND, MAX_CHANGE_BURST, now),
             }));
         }
         let visible = self

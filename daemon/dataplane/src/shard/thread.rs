@@ -1,9 +1,9 @@
 //! A shard's event loop, which runs commands, timers and flushes in turns.
 //!
 //! A turn runs up to `MAX_COMMANDS_PER_TURN` commands, then flushes the dirty connections. A
-//! cooldown follows, as long as the flush took, within `COOLDOWN_RANGE`; commands that arrive
-//! meanwhile run together. A single emit thus leaves without delay, and a burst needs fewer system
-//! calls.
+//! cooldown follows, as long as the flush took, between `MIN_COOLDOWN` and `MAX_COOLDOWN`; commands
+//! that arrive meanwhile run together. A single emit thus leaves without delay, and a burst needs
+//! fewer system calls.
 //!
 //! Replies to clients wait for neither, since batching would gain nothing. A flush yields between
 //! slices so that packets can be read, and their replies are written before the next slice or
@@ -43,8 +43,11 @@ const MAX_COMMANDS_PER_TURN: usize = MAILBOX_CAPACITY;
 /// Connections flushed between two yields.
 const FLUSH_SLICE_SIZE: usize = 32;
 
-/// Minimum and maximum cooldown after a flush.
-const COOLDOWN_RANGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
+/// Minimum cooldown after a flush.
+const MIN_COOLDOWN: Duration = Duration::from_millis(1);
+
+/// Maximum cooldown after a flush.
+const MAX_COOLDOWN: Duration = Duration::from_millis(5);
 
 /// Maximum time that a drain waits for clients to read their final packets.
 const DRAIN_LINGER: Duration = Duration::from_secs(1);
@@ -64,7 +67,8 @@ const EX_SOFTWARE: i32 = 70;
 /// Size of the read buffer that a shard's connections share.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Delays commands after a flush by the flush's own duration, within `COOLDOWN_RANGE`.
+/// Delays commands after a flush by the flush's own duration, between `MIN_COOLDOWN` and
+/// `MAX_COOLDOWN`.
 struct FlushCooldown {
     until: Instant,
 }
@@ -81,7 +85,7 @@ impl FlushCooldown {
 
     /// Starts a cooldown after a flush that commands caused.
     fn record_flush(&mut self, began: Instant, ended: Instant) {
-        self.until = ended + (ended - began).clamp(COOLDOWN_RANGE.0, COOLDOWN_RANGE.1);
+        self.until = ended + (ended - began).clamp(MIN_COOLDOWN, MAX_COOLDOWN);
     }
 }
 
