@@ -32,34 +32,58 @@
 //! | `target`, `query` | socket selectors, queries and operator actions |
 //! | `admin_events` | reports to the Admin UI |
 
+#[path = "shard/admin.rs"]
 mod admin_events;
+#[path = "shard/state/connect/admit.rs"]
 mod admit;
+#[path = "shard/state/connect/approval.rs"]
 mod app_admission;
+#[path = "shard/state/input/backpressure.rs"]
 mod backpressure;
+#[path = "shard/state/close.rs"]
 mod close;
+#[path = "shard/connections/closing_handshake.rs"]
 mod closing_handshake;
+#[path = "shard/delivery/coalesce.rs"]
 mod coalesce;
 pub mod command;
+#[path = "shard/delivery/conflate.rs"]
 pub(crate) mod conflate;
+#[path = "shard/state/connect.rs"]
 mod connect;
+#[path = "shard/state/connect/reply.rs"]
 mod connect_reply;
+#[path = "shard/connections/connection.rs"]
 pub mod connection;
 pub mod context;
+#[path = "shard/state/deliver.rs"]
 mod deliver;
+#[path = "shard/state/effects.rs"]
 mod effects;
+#[path = "shard/state/linked/failover.rs"]
 mod failover;
+#[path = "shard/state/output.rs"]
 mod flush;
+#[path = "shard/state/input/websocket.rs"]
 mod incoming;
+#[path = "shard/state/inline_delivery.rs"]
 pub mod inline_delivery;
+#[path = "shard/state/membership/barrier.rs"]
 mod interest_barrier;
+#[path = "shard/state/linked.rs"]
 mod linked_clients;
 pub mod polling;
+#[path = "shard/state/query.rs"]
 mod query;
+#[path = "shard/state/records.rs"]
 mod recovery_records;
 pub mod rooms;
+#[path = "shard/sockets/snapshot_buffer.rs"]
 mod snapshot_buffer;
 pub mod state;
+#[path = "shard/state/cell.rs"]
 pub mod state_cell;
+#[path = "shard/connections/state_machine.rs"]
 pub mod state_machine;
 pub mod target;
 pub mod thread;
