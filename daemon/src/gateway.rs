@@ -59,8 +59,8 @@ use crate::{
     reloadable::Reloadable,
     room_index::RoomIndex,
     shard::{
-        command::JOB_CAPACITY,
         context::{DataPlane, NodeStatus, Phase},
+        jobs::JOB_CAPACITY,
         thread::{self, ServeFn},
     },
     tls::{self, Certificate, ServerCert, TlsError},

@@ -27,8 +27,9 @@ use crate::{
     histogram::Histogram,
     room_index::{NO_NAMESPACE, RoomIndex},
     shard::{
-        command::{Command, ShardHandle, ShardMetrics},
+        command::{Command, ShardHandle},
         context::DataPlane,
+        metrics::ShardMetrics,
     },
 };
 use ack_ids::AckIds;

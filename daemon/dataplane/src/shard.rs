@@ -1,92 +1,48 @@
 //! Shards. Each is one thread that owns some of the node's connections, with their sockets, room
 //! memberships and outboxes.
 //!
-//! | module | contents |
-//! |---|---|
-//! | `thread` | the event loop |
-//! | `state` | everything that a shard owns |
-//! | `state_cell` | access to that state from the shard's tasks |
-//! | `inline_delivery` | fast path: delivery on the caller's thread while the shard is parked |
-//! | `context` | state shared by all shards of a node |
-//! | `command` | the mailbox's commands, and shard metrics |
-//! | `timers` | PURE: the timer queue |
-//! | `connection` | a connection and its outbox limits |
-//! | `state_machine` | PURE: one connection's protocol state |
-//! | `incoming` | handles input from clients |
-//! | `polling` | routes HTTP polls and POSTs to a shard |
-//! | `backpressure` | pauses reading from a client |
-//! | `flush` | queues frames and writes outboxes |
-//! | `close`, `closing_handshake` | teardown of connections, sockets and WebSockets |
-//! | `connect` | handles CONNECT, from the packet to the reply |
-//! | `admit` | authentication and record lookup |
-//! | `app_admission` | approval by a linked server or by the handler |
-//! | `connect_reply` | the CONNECT reply, replay and buffered events |
-//! | `effects` | applies a handler's effects |
-//! | `rooms` | PURE: room membership |
-//! | `interest_barrier` | delays replies until peers know of a join |
-//! | `snapshot_buffer` | buffers emits while a snapshot is read |
-//! | `deliver`, `coalesce` | delivery of emits to outboxes, singly and in batches |
-//! | `conflate` | PURE: at most one value per interval |
-//! | `recovery_records` | feeds and records of recoverable sockets |
-//! | `linked_clients`, `failover` | clients of linked servers, and their failover |
-//! | `target`, `query` | socket selectors, queries and operator actions |
-//! | `admin_events` | reports to the Admin UI |
+//! Each concern has a type that owns its tables and knows nothing of `ShardState`. `ShardState`
+//! holds one of each, and implements the operations that span several.
+//!
+//! A module may use only those above it in this table, which `daemon/tests/layers.rs` enforces. The
+//! one exception is that `command` names the state, because a command can be a closure over it.
+//!
+//! | module | main type | contents |
+//! |---|---|---|
+//! | `keys` | `SocketKey` | keys of connections and sockets |
+//! | `target` | `Target` | socket selectors and operator actions |
+//! | `metrics` | `ShardMetrics` | counters, and flags that other threads read |
+//! | `timers` | `Timers` | PURE: the timer queue |
+//! | `loop_status` | `LoopStatus` | whether the event loop must be woken |
+//! | `rooms` | `Rooms` | room members, and the interest barrier |
+//! | `connections` | `ConnectionTable` | transports, outboxes, protocol state and teardown |
+//! | `sockets` | `SocketTable` | sockets, their sessions and their buffered output |
+//! | `delivery` | `DeliveryState` | batching, conflation, recipients and pending flushes |
+//! | `recovery` | `RecoveryTracker` | record owners, record releases and copied emits |
+//! | `linked` | `LinkedClients` | clients of linked servers, and failover plans |
+//! | `admin` | `AdminReporter` | reports to the Admin UI |
+//! | `jobs` | `JobBacklog` | jobs that wait for the control plane |
+//! | `command` | `Command` | the mailbox's commands, and the handle to a shard |
+//! | `context` | `DataPlane` | state shared by all shards of a node |
+//! | `polling` | | routes HTTP polls and POSTs to a shard |
+//! | `state` | `ShardState` | everything that a shard owns, and the operations on it |
+//! | `thread` | `Shard` | the event loop |
 
-#[path = "shard/admin.rs"]
-mod admin_events;
-#[path = "shard/state/connect/admit.rs"]
-mod admit;
-#[path = "shard/state/connect/approval.rs"]
-mod app_admission;
-#[path = "shard/state/input/backpressure.rs"]
-mod backpressure;
-#[path = "shard/state/close.rs"]
-mod close;
-#[path = "shard/connections/closing_handshake.rs"]
-mod closing_handshake;
-#[path = "shard/delivery/coalesce.rs"]
-mod coalesce;
+mod admin;
 pub mod command;
-#[path = "shard/delivery/conflate.rs"]
-pub(crate) mod conflate;
-#[path = "shard/state/connect.rs"]
-mod connect;
-#[path = "shard/state/connect/reply.rs"]
-mod connect_reply;
-#[path = "shard/connections/connection.rs"]
-pub mod connection;
+pub mod connections;
 pub mod context;
-#[path = "shard/state/deliver.rs"]
-mod deliver;
-#[path = "shard/state/effects.rs"]
-mod effects;
-#[path = "shard/state/linked/failover.rs"]
-mod failover;
-#[path = "shard/state/output.rs"]
-mod flush;
-#[path = "shard/state/input/websocket.rs"]
-mod incoming;
-#[path = "shard/state/inline_delivery.rs"]
-pub mod inline_delivery;
-#[path = "shard/state/membership/barrier.rs"]
-mod interest_barrier;
-#[path = "shard/state/linked.rs"]
-mod linked_clients;
+mod delivery;
+pub mod jobs;
+mod keys;
+mod linked;
+mod loop_status;
+pub mod metrics;
 pub mod polling;
-#[path = "shard/state/query.rs"]
-mod query;
-#[path = "shard/state/records.rs"]
-mod recovery_records;
-pub mod rooms;
-#[path = "shard/sockets/snapshot_buffer.rs"]
-mod snapshot_buffer;
+mod recovery;
+mod rooms;
+mod sockets;
 pub mod state;
-#[path = "shard/state/cell.rs"]
-pub mod state_cell;
-#[path = "shard/connections/state_machine.rs"]
-pub mod state_machine;
 pub mod target;
 pub mod thread;
-pub(crate) mod timers;
-
-pub use crate::transport::outbox;
+mod timers;

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::{
     protocol::reason::Reason,
-    shard::command::{ShardHandle, ShardMetrics},
+    shard::{command::ShardHandle, metrics::ShardMetrics},
 };
 
 /// Counters summed over all shards since startup.

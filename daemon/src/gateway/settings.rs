@@ -23,9 +23,10 @@ use crate::{
     limits::LimitRules,
     linked_servers,
     shard::{
-        command::{Command, MAILBOX_CAPACITY, ShardHandle, ShardMetrics},
+        command::{Command, MAILBOX_CAPACITY, ShardHandle},
+        connections::state_machine::Timing,
         context::ShardSettings,
-        state_machine::Timing,
+        metrics::ShardMetrics,
     },
 };
 

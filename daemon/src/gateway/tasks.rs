@@ -18,7 +18,7 @@ use crate::{
     node::Node,
     recovery::reconnect_allowance::ReconnectAllowance,
     rejection_log,
-    shard::command::Job,
+    shard::jobs::Job,
 };
 
 /// Maximum number of shard jobs that run concurrently.

@@ -34,7 +34,7 @@ use crate::{
         reason::Transport,
     },
     rejection_log::{self, Cause, log_rejection},
-    shard::{connection::RateLimitClass, polling},
+    shard::{connections::RateLimitClass, polling},
 };
 
 /// `Retry-After` for clients of a node that is full or draining.

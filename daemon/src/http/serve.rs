@@ -29,10 +29,7 @@ use super::{
 use crate::{
     acme,
     rejection_log::{Cause, log_rejection},
-    shard::{
-        command::{Ingress, OpenStreamGuard},
-        thread::Shard,
-    },
+    shard::{command::Ingress, metrics::OpenStreamGuard, thread::Shard},
     transport::websocket::{DetachedWebSocket, Stream},
 };
 

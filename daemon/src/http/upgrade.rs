@@ -26,9 +26,7 @@ use crate::{
     protocol::reason::Transport,
     relay::Tunnel,
     shard::{
-        command::{Command, OpenStreamGuard},
-        connection::RateLimitClass,
-        thread::Shard,
+        command::Command, connections::RateLimitClass, metrics::OpenStreamGuard, thread::Shard,
     },
     transport::websocket::{DetachedWebSocket, Stream},
 };

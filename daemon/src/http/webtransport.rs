@@ -43,7 +43,10 @@ use wtransport::{
 use crate::{
     node::Node,
     random,
-    shard::command::{Command, Ingress, OpenStreamGuard, ShardHandle},
+    shard::{
+        command::{Command, Ingress, ShardHandle},
+        metrics::OpenStreamGuard,
+    },
     tls::ServerCert,
     transport::websocket::pair,
 };

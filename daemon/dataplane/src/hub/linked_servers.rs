@@ -12,7 +12,7 @@ use super::{
 use crate::{
     event::{EmitRequest, RoomClass},
     linked_servers::message::{ClientCommand, ClientNumber, shard_of},
-    shard::{command::Command, context::DataPlane, state_cell::StateCell},
+    shard::{command::Command, context::DataPlane, state::StateCell},
 };
 
 /// Delay between two batches of clients during failover.

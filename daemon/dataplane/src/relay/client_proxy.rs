@@ -29,7 +29,10 @@ use crate::{
     hub::LocalNode,
     ids::BootTag,
     protocol::poll_response::{PollResponse, PostResponse, Rejection},
-    shard::command::{Command, OpenStreamGuard, ShardHandle},
+    shard::{
+        command::{Command, ShardHandle},
+        metrics::OpenStreamGuard,
+    },
     transport::websocket::{DetachedWebSocket, Stream, pair},
 };
 

@@ -6,20 +6,20 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{
-    command::{ConnectionKey, SocketKey},
-    rooms::SocketIndex,
-    state::ShardState,
-};
 use crate::{
     admin_events::{
-        AdminEvent, AdminEventKind, AdminEventQueue, AdminSocketView, MAX_LISTED_SOCKETS,
-        SocketName, TokenBucket, truncated_data, truncated_event,
+        AdminEvent, AdminEventKind, AdminEventQueue, AdminSocketView, SocketName, TokenBucket,
+        truncated_data, truncated_event,
     },
     clock::now_ms,
-    event::{BROADCAST_ROOM, Emit, Event, NamespaceId},
-    handler::Effect,
+    event::{Emit, Event, NamespaceId},
     protocol::reason::Reason,
+    room_index::RoomIndex,
+    shard::{
+        connections::Connection,
+        keys::SocketIndex,
+        sockets::{Socket, SocketTable},
+    },
 };
 
 /// Maximum client events, inbound and outbound, that a shard reports per second.
@@ -31,8 +31,17 @@ const CHANGES_PER_SECOND: u32 = 250;
 /// Maximum socket and room changes that a shard reports in one burst.
 const MAX_CHANGE_BURST: u32 = 1000;
 
+/// Reports one shard's activity while an Admin UI is connected.
+#[derive(Default)]
+pub(crate) struct AdminReporter {
+    /// Present while an Admin UI is connected.
+    watch: Option<Box<AdminWatch>>,
+    /// Events that were not reported because of the rate limit, since startup.
+    dropped_events: u64,
+}
+
 /// A shard's reporting state while an Admin UI is connected.
-pub(super) struct AdminWatch {
+struct AdminWatch {
     queue: Arc<AdminEventQueue>,
     /// The Admin UI's own namespace. Its events are not reported, because each report would cause
     /// another.
@@ -41,153 +50,114 @@ pub(super) struct AdminWatch {
     change_limiter: TokenBucket,
 }
 
-impl ShardState {
-    /// Starts reporting, and returns up to `MAX_LISTED_SOCKETS` of the connected sockets.
-    pub fn start_admin_watch(&mut self, queue: &Arc<AdminEventQueue>) -> Vec<AdminSocketView> {
-        if self.admin_watch.is_none() {
+impl AdminReporter {
+    /// Starts reporting to `queue`, unless already started.
+    pub(crate) fn start(&mut self, queue: &Arc<AdminEventQueue>, room_index: &RoomIndex) {
+        if self.watch.is_none() {
             let now = Instant::now();
-            self.admin_watch = Some(Box::new(AdminWatch {
+            self.watch = Some(Box::new(AdminWatch {
                 queue: queue.clone(),
-                admin_namespace: self.plane.room_index.namespaces.intern(&queue.namespace),
+                admin_namespace: room_index.namespaces.intern(&queue.namespace),
                 event_limiter: TokenBucket::new(EVENTS_PER_SECOND, EVENTS_PER_SECOND, now),
                 change_limiter: TokenBucket::new(CHANGES_PER_SECOND, MAX_CHANGE_BURST, now),
             }));
         }
-        let visible = self
-            .sockets
-            .iter()
-            .filter(|(_, it)| it.connect_buffer.is_none());
-        let indexes: Vec<SocketIndex> = visible
-            .take(MAX_LISTED_SOCKETS)
-            .map(|(index, _)| index as SocketIndex)
-            .collect();
-        let remaining = indexes.into_iter();
-        remaining
-            .filter_map(|index| self.admin_socket_view(index))
-            .collect()
     }
 
-    /// Stops reporting to the Admin UI.
-    pub fn stop_admin_watch(&mut self) {
-        self.admin_watch = None;
+    /// Stops reporting.
+    pub(crate) fn stop(&mut self) {
+        self.watch = None;
     }
 
-    /// Applies an effect to each member of a room.
-    pub fn apply_to_members(&mut self, namespace: &str, room: &str, effect: impl Fn() -> Effect) {
-        let Some(namespace) = self.plane.room_index.namespaces.find(namespace) else {
-            return;
-        };
-        for index in self.rooms.members(namespace, room).to_vec() {
-            if self.sockets.contains(index as usize) {
-                let key = self.socket_key(index);
-                self.apply_effects(key, vec![effect()]);
-            }
-        }
+    /// Returns the number of events that were not reported because of the rate limit.
+    pub(crate) fn dropped_events(&self) -> u64 {
+        self.dropped_events
     }
 
-    /// Returns the number of this shard's sockets in each non-empty namespace.
-    pub fn namespace_sizes(&self) -> Vec<(Arc<str>, usize)> {
-        let namespaces = &self.plane.room_index.namespaces;
-        let named = namespaces.all().into_iter();
-        let sized =
-            named.map(|(number, name)| (name, self.rooms.members(number, BROADCAST_ROOM).len()));
-        sized.filter(|(_, sockets)| *sockets > 0).collect()
-    }
-
-    pub(super) fn report_connected(&mut self, index: SocketIndex) {
-        if self.admin_watch.is_some()
-            && let Some(view) = self.admin_socket_view(index)
+    /// Reports a new socket. Calls `describe` only if an Admin UI is connected.
+    pub(crate) fn report_connected(&mut self, describe: impl FnOnce() -> Option<AdminSocketView>) {
+        if self.watch.is_some()
+            && let Some(view) = describe()
         {
-            self.push_admin_change(AdminEventKind::Connected(Box::new(view)));
+            self.push_change(AdminEventKind::Connected(Box::new(view)));
         }
     }
 
-    /// Reports a disconnect. Call before the socket leaves its rooms.
-    pub(super) fn report_disconnected(&mut self, index: SocketIndex, reason: Reason) {
-        if self.admin_watch.is_some() {
-            let rooms = self.named_rooms(index);
-            self.push_admin_change(AdminEventKind::Disconnected(
-                self.socket_name(index),
-                rooms,
-                reason,
-            ));
+    /// Reports a disconnect. Calls `rooms` only if an Admin UI is connected.
+    pub(crate) fn report_disconnected(
+        &mut self,
+        socket: &Socket,
+        reason: Reason,
+        rooms: impl FnOnce() -> Vec<Arc<str>>,
+    ) {
+        if self.watch.is_some() {
+            self.push_change(AdminEventKind::Disconnected(name(socket), rooms(), reason));
         }
     }
 
-    pub(super) fn report_joined(&mut self, index: SocketIndex, room: &Arc<str>) {
-        if self.admin_watch.is_some() {
-            self.push_admin_change(AdminEventKind::Joined(
-                self.socket_name(index),
-                room.clone(),
-            ));
+    pub(crate) fn report_joined(&mut self, socket: &Socket, room: &Arc<str>) {
+        if self.watch.is_some() {
+            self.push_change(AdminEventKind::Joined(name(socket), room.clone()));
         }
     }
 
-    pub(super) fn report_left(&mut self, index: SocketIndex, room: &str) {
-        if self.admin_watch.is_some() {
-            self.push_admin_change(AdminEventKind::Left(self.socket_name(index), room.into()));
+    pub(crate) fn report_left(&mut self, socket: &Socket, room: &str) {
+        if self.watch.is_some() {
+            self.push_change(AdminEventKind::Left(name(socket), room.into()));
         }
     }
 
     /// Reports the new transport for each of a connection's sockets.
-    pub(super) fn report_upgraded(&mut self, key: ConnectionKey) {
-        if self.admin_watch.is_none() {
-            return;
-        }
-        let Some(connection) = self.connection(key) else {
-            return;
-        };
-        let transport = connection.machine.transport();
-        for (_, index) in connection.sockets.clone() {
-            self.push_admin_change(AdminEventKind::Upgraded(self.socket_name(index), transport));
+    pub(crate) fn report_upgraded(&mut self, connection: &Connection, sockets: &SocketTable) {
+        if self.watch.is_some() {
+            let transport = connection.machine.transport();
+            for socket in sockets.of(connection) {
+                self.push_change(AdminEventKind::Upgraded(name(socket), transport));
+            }
         }
     }
 
     /// Reports an event received from a client.
-    pub(super) fn report_received(&mut self, index: SocketIndex, data: &str) {
-        let namespace = self.sockets[index as usize].namespace;
-        if self.take_event_budget(namespace, 1) > 0 {
-            self.push_admin_event(AdminEventKind::Received(
-                self.socket_name(index),
-                truncated_data(data),
-            ));
+    pub(crate) fn report_received(&mut self, socket: &Socket, data: &str) {
+        if self.take_event_budget(socket.namespace, 1) > 0 {
+            self.push_event(AdminEventKind::Received(name(socket), truncated_data(data)));
         }
     }
 
     /// Reports an event that a handler sent directly to a socket.
-    pub(super) fn report_handler_emit(&mut self, key: SocketKey, event: &Event) {
-        let Some(socket) = self.socket(key) else {
-            return;
-        };
-        let namespace = socket.namespace;
-        if self.take_event_budget(namespace, 1) > 0 {
-            self.push_admin_event(AdminEventKind::SentByHandler(
-                self.socket_name(key.index),
-                truncated_event(event),
-            ));
+    pub(crate) fn report_handler_emit(&mut self, socket: &Socket, event: &Event) {
+        if self.take_event_budget(socket.namespace, 1) > 0 {
+            let event = truncated_event(event);
+            self.push_event(AdminEventKind::SentByHandler(name(socket), event));
         }
     }
 
     /// Reports the delivery of `emits` to `targets`, which are all in one namespace.
-    pub(super) fn report_sent(&mut self, targets: &[SocketIndex], emits: &[Arc<Emit>]) {
-        if self.admin_watch.is_none() || targets.is_empty() {
+    pub(crate) fn report_sent(
+        &mut self,
+        targets: &[SocketIndex],
+        emits: &[Arc<Emit>],
+        sockets: &SocketTable,
+        room_index: &RoomIndex,
+    ) {
+        if self.watch.is_none() || targets.is_empty() {
             return;
         }
         for emit in emits {
             let allowed = self.take_event_budget(emit.namespace, targets.len());
             let allowed = targets[..allowed].iter();
-            let sockets = allowed.filter_map(|index| self.sockets.get(*index as usize));
-            let ids: Vec<Arc<str>> = sockets.map(|socket| socket.id.clone()).collect();
-            let namespace = self.plane.room_index.namespaces.name(emit.namespace);
+            let allowed = allowed.filter_map(|index| sockets.at(*index));
+            let ids: Vec<Arc<str>> = allowed.map(|socket| socket.id.clone()).collect();
+            let namespace = room_index.namespaces.name(emit.namespace);
             if let Some(namespace) = namespace.filter(|_| !ids.is_empty()) {
-                self.push_admin_event(AdminEventKind::Sent(namespace, ids, emit.clone()));
+                self.push_event(AdminEventKind::Sent(namespace, ids, emit.clone()));
             }
         }
     }
 
     /// Returns how many of `requested` events may be reported, and counts the rest as dropped.
     fn take_event_budget(&mut self, namespace: NamespaceId, requested: usize) -> usize {
-        let Some(watch) = &mut self.admin_watch else {
+        let Some(watch) = &mut self.watch else {
             return 0;
         };
         if watch.admin_namespace == Some(namespace) {
@@ -197,20 +167,20 @@ impl ShardState {
             true => watch.event_limiter.take(requested, Instant::now()),
             false => 0,
         };
-        self.counters.admin_events_dropped += (requested - allowed) as u64;
+        self.dropped_events += (requested - allowed) as u64;
         allowed
     }
 
-    fn push_admin_event(&mut self, kind: AdminEventKind) {
-        if let Some(watch) = &self.admin_watch
+    fn push_event(&mut self, kind: AdminEventKind) {
+        if let Some(watch) = &self.watch
             && !watch.queue.try_send(timestamped(kind))
         {
-            self.counters.admin_events_dropped += 1;
+            self.dropped_events += 1;
         }
     }
 
-    fn push_admin_change(&mut self, kind: AdminEventKind) {
-        let Some(watch) = &mut self.admin_watch else {
+    fn push_change(&mut self, kind: AdminEventKind) {
+        let Some(watch) = &mut self.watch else {
             return;
         };
         let is_allowed = watch.change_limiter.take(1, Instant::now()) > 0;
@@ -218,38 +188,11 @@ impl ShardState {
             watch.queue.mark_overflowed();
         }
     }
+}
 
-    fn admin_socket_view(&self, index: SocketIndex) -> Option<AdminSocketView> {
-        let socket = self.sockets.get(index as usize)?;
-        let connection = self.connections.get(socket.connection as u32 as usize)?;
-        let age = connection.opened_at.elapsed().as_millis() as u64;
-        let rooms = self.named_rooms(index);
-        self.with_view(index, |view| AdminSocketView {
-            id: view.id.clone(),
-            namespace: view.namespace.clone(),
-            connection: view.connection.clone(),
-            user: view.user.cloned(),
-            transport: view.transport,
-            rooms,
-            handshake: view.handshake.clone(),
-            issued_ms: now_ms().saturating_sub(age),
-        })
-    }
-
-    /// Returns the namespace name and id of an existing socket.
-    fn socket_name(&self, index: SocketIndex) -> SocketName {
-        let socket = &self.sockets[index as usize];
-        (socket.namespace_name.clone(), socket.id.clone())
-    }
-
-    /// Returns a socket's rooms, excluding `BROADCAST_ROOM`.
-    pub(super) fn named_rooms(&self, index: SocketIndex) -> Vec<Arc<str>> {
-        let rooms = self
-            .rooms
-            .of(index)
-            .filter(|room| ***room != *BROADCAST_ROOM);
-        rooms.cloned().collect()
-    }
+/// Returns the namespace name and id of a socket.
+fn name(socket: &Socket) -> SocketName {
+    (socket.namespace_name.clone(), socket.id.clone())
 }
 
 fn timestamped(kind: AdminEventKind) -> AdminEvent {

@@ -11,14 +11,16 @@ use std::{
 
 use tokio::sync::mpsc;
 
-use super::{
-    command::{Job, ShardHandle},
-    state_machine::Timing,
-};
 use crate::{
-    event::EmitRequest, handler::Handler, ids::IdGenerator, limits::Limits,
-    linked_servers::LinkedServers, peers::Peers, recovery::service::RecoveryService,
+    event::EmitRequest,
+    handler::Handler,
+    ids::IdGenerator,
+    limits::Limits,
+    linked_servers::LinkedServers,
+    peers::Peers,
+    recovery::service::RecoveryService,
     room_index::RoomIndex,
+    shard::{command::ShardHandle, connections::state_machine::Timing, jobs::Job},
 };
 
 /// The part of the configuration that shards use.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{command::Command, context::DataPlane};
 use crate::{
     ids::ConnectionLocation,
     protocol::poll_response::{PollResponse, PostResponse, Rejection},
+    shard::{command::Command, context::DataPlane},
 };
 
 impl DataPlane {

@@ -26,15 +26,18 @@ use tokio::{
     sync::{Notify, mpsc, watch},
 };
 
-use super::{
-    command::{Command, ConnectionKey, Ingress, MAILBOX_CAPACITY, ShardMetrics},
-    context::DataPlane,
-    inline_delivery::ParkedState,
-    state::ShardState,
-    state_cell::StateCell,
-};
 use crate::{
-    clock::now_ms, protocol::reason::Reason, random, transport::websocket::DetachedWebSocket,
+    clock::now_ms,
+    protocol::reason::Reason,
+    random,
+    shard::{
+        command::{Command, Ingress, MAILBOX_CAPACITY},
+        context::DataPlane,
+        keys::ConnectionKey,
+        metrics::ShardMetrics,
+        state::{ParkedState, ShardState, StateCell},
+    },
+    transport::websocket::DetachedWebSocket,
 };
 
 /// Commands per turn: a full mailbox.
@@ -213,12 +216,8 @@ impl Shard {
                 .into_iter()
                 .flatten();
             let until = until.min().filter(|until| !sweeps || *until < sweep);
-            {
-                let mut state = self.state.borrow_mut();
-                state.sleeps_until = until.unwrap_or(sweep);
-                // A task that panicked inside `step` may have left this set.
-                state.in_step = false;
-            }
+            let wakes_at = until.unwrap_or(sweep);
+            self.state.borrow_mut().event_loop.begin_sleep(wakes_at);
             if let Some(until) = until
                 && (alarm.is_elapsed() || alarm.deadline() > until.into())
             {
@@ -236,13 +235,13 @@ impl Shard {
                 () = &mut alarm, if until.is_some() => {}
                 () = &mut next_sweep, if sweeps => {}
             }
-            self.state.borrow_mut().holds_commands = !commands.is_empty();
+            self.set_holds_commands(!commands.is_empty());
             let is_cooling_down =
                 |now| cooldown.active_until(now).is_some() && !metrics.take_urgent();
             let runs_commands = !commands.is_empty() && !is_cooling_down(Instant::now());
             if runs_commands {
                 self.run_commands(&mut commands, &mut mailbox).await;
-                self.state.borrow_mut().holds_commands = false;
+                self.set_holds_commands(false);
             }
             self.state.borrow_mut().deliver_batch();
             let now = Instant::now();
@@ -258,13 +257,13 @@ impl Shard {
                 }
             } else {
                 // The recipients were closed, so there is no write to measure.
-                self.state.borrow_mut().unflushed_emit_times.clear();
+                self.state.borrow_mut().delivery.discard_unflushed();
             }
             {
                 let mut state = self.state.borrow_mut();
                 state.submit_record_releases();
                 state.drain_job_backlog();
-                state.metrics.publish(&state.counters);
+                state.publish_metrics();
             }
             if !mailbox.is_empty() {
                 // Yield to other tasks. With an empty mailbox, the next wait does that.
@@ -286,7 +285,7 @@ impl Shard {
         }
         for command in commands.drain(..) {
             self.handle(command);
-            if self.state.borrow().needs_early_flush() {
+            if self.needs_early_flush() {
                 // Other tasks run during a flush, so no batch may be pending.
                 self.state.borrow_mut().deliver_batch();
                 self.flush().await;
@@ -295,15 +294,28 @@ impl Shard {
     }
 
     fn is_backlogged(&self) -> bool {
-        !self.state.borrow().job_backlog.is_empty()
+        !self.state.borrow().jobs.is_empty()
     }
 
     fn is_dirty(&self) -> bool {
-        !self.state.borrow().dirty.is_empty()
+        self.state.borrow().delivery.is_dirty()
+    }
+
+    fn needs_early_flush(&self) -> bool {
+        let state = self.state.borrow();
+        state.delivery.needs_early_flush(&state.counters)
+    }
+
+    fn set_holds_commands(&self, holds_commands: bool) {
+        let mut state = self.state.borrow_mut();
+        state.event_loop.set_holds_commands(holds_commands);
     }
 
     async fn flush(&self) {
-        let dirty = self.state.borrow_mut().begin_flush();
+        let dirty = {
+            let state = &mut *self.state.borrow_mut();
+            state.delivery.begin_flush(&state.counters)
+        };
         for slice in dirty.chunks(FLUSH_SLICE_SIZE) {
             self.state.borrow_mut().flush_slice(slice);
             if dirty.len() > FLUSH_SLICE_SIZE {
@@ -311,7 +323,8 @@ impl Shard {
                 self.state.borrow_mut().flush_replies();
             }
         }
-        self.state.borrow_mut().end_flush(dirty);
+        let state = &mut *self.state.borrow_mut();
+        state.delivery.end_flush(dirty, &state.metrics);
     }
 
     fn handle(self: &Rc<Self>, command: Command) {
@@ -427,7 +440,7 @@ impl Shard {
     /// Closes all connections evenly over `spread`, then signals `done`.
     async fn drain(self: Rc<Self>, spread: Duration, done: tokio::sync::oneshot::Sender<()>) {
         self.drain_spread.send_replace(Some(spread));
-        let keys = self.state.borrow().connection_keys();
+        let keys = self.state.borrow().connections.shuffled_keys();
         let pause = spread.checked_div(keys.len() as u32).unwrap_or_default();
         let started = tokio::time::Instant::now();
         for (nth, key) in keys.into_iter().enumerate() {
@@ -437,20 +450,20 @@ impl Shard {
                 tokio::time::sleep_until(due).await;
             }
             // A client that is closed mid-upgrade would notice only at its heartbeat timeout.
-            if !self.state.borrow_mut().is_upgrading(key) {
+            if !self.state.borrow().connections.is_upgrading(key) {
                 self.state.borrow_mut().close(key, Reason::ShuttingDown);
             }
         }
         let until = Instant::now() + DRAIN_UPGRADE_TIMEOUT;
-        while self.state.borrow_mut().has_upgrades() && Instant::now() < until {
+        while self.state.borrow().connections.has_upgrades() && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let closing = {
             let mut state = self.state.borrow_mut();
-            for key in state.connection_keys() {
+            for key in state.connections.shuffled_keys() {
                 state.close(key, Reason::ShuttingDown);
             }
-            state.closing_websockets.clone()
+            state.connections.closing_websockets()
         };
         while self.tunnels.get() > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -17,8 +17,8 @@ use crate::{
     node::Node,
     protocol::reason::Reason,
     shard::{
-        command::{ConnectOutcome, ShardMetrics},
         context::Phase,
+        metrics::{ConnectOutcome, ShardMetrics},
     },
 };
 

@@ -22,7 +22,7 @@ use crate::{
     node::Node,
     prometheus::{self, MetricsPage},
     protocol::reason::Reason,
-    shard::command::{ConnectOutcome, ShardMetrics},
+    shard::metrics::{ConnectOutcome, ShardMetrics},
 };
 
 /// Metrics reported for each shard.

@@ -24,7 +24,7 @@ use tidings::{
         query::{SocketAction, SocketInfo, Target},
     },
     node::Node,
-    shard::state_machine::Reason,
+    shard::connections::state_machine::Reason,
 };
 
 const CONTROL_PATH_PREFIX: &str = "/__kit/";

@@ -7,7 +7,7 @@ use tidings::{
         Admission, BoxFuture, ClientEvent, ConnectError, ConnectRequest, Effect, Handler,
         NamespaceRules, SocketContext,
     },
-    shard::state_machine::RawMessage,
+    shard::connections::state_machine::RawMessage,
 };
 
 /// Echo handler for the official test suites.

@@ -16,7 +16,7 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tracks the closing tasks. They run on the shard's runtime, even if another thread closed the
 /// connection.
 #[derive(Clone)]
-pub(super) struct ClosingWebSockets {
+pub(crate) struct ClosingWebSockets {
     tasks: TaskTracker,
     runtime: Handle,
 }
@@ -68,7 +68,7 @@ impl ClosingWebSockets {
     }
 
     /// Waits until all closing tasks have finished.
-    pub(super) async fn wait_until_closed(&self) {
+    pub(crate) async fn wait_until_closed(&self) {
         self.tasks.close();
         self.tasks.wait().await;
     }

@@ -1,27 +1,24 @@
-//! A shard's state for one Engine.IO connection, and the limits on its outbox.
+//! A shard's state for one Engine.IO connection.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{
-    backpressure::ReadPause, linked_clients::ServerBinding, rooms::SocketIndex,
-    state_machine::ConnectionMachine,
+    read_pause::ReadPause, server_binding::ServerBinding, state_machine::ConnectionMachine,
 };
 use crate::{
+    clock::now_ms,
     event::NamespaceId,
     handler::Handshake,
+    limits::{Limits, window::WINDOW_MS},
     linked_servers::message::ConnectionInfo,
-    protocol::{
-        engine,
-        poll_response::{PollResponse, PostWrittenRx},
-        reason::Reason,
-    },
-    transport::{
-        outbox::{Outbox, PushOutcome},
-        websocket::{WebSocket, WriteStatus},
-    },
+    protocol::poll_response::{PollResponse, PostWrittenRx},
+    shard::{keys::SocketIndex, metrics::LocalCounters},
+    transport::{outbox::Outbox, websocket::WebSocket},
 };
 
 /// How a connection relates to its address's handshake limit.
@@ -37,35 +34,36 @@ pub enum RateLimitClass {
 
 /// An Engine.IO connection.
 pub(crate) struct Connection {
-    /// Distinguishes this connection from earlier ones at the same slab index.
+    /// Distinguishes this connection from earlier ones at the same slab index. Assigned by
+    /// `ConnectionTable::insert`.
     pub(super) generation: u32,
-    pub(super) sid: Arc<str>,
-    pub(super) machine: ConnectionMachine,
+    pub(crate) sid: Arc<str>,
+    pub(crate) machine: ConnectionMachine,
     pub(super) outbox: Outbox,
     /// The WebSocket transport; `None` while polling.
-    pub(super) websocket: Option<Box<WebSocket>>,
+    pub(crate) websocket: Option<Box<WebSocket>>,
     /// A WebSocket that is probing for an upgrade, with its own outbox.
-    pub(super) probe: Option<Box<(WebSocket, Outbox)>>,
+    pub(crate) probe: Option<Box<(WebSocket, Outbox)>>,
     /// The pending long poll.
-    pub(super) poll: Option<oneshot::Sender<PollResponse>>,
+    pub(crate) poll: Option<oneshot::Sender<PollResponse>>,
     /// The last POST response, which the next poll response must not overtake.
-    pub(super) unwritten_post: Option<PostWrittenRx>,
+    pub(crate) unwritten_post: Option<PostWrittenRx>,
     /// The connection's sockets, one per namespace.
-    pub(super) sockets: Vec<(NamespaceId, SocketIndex)>,
+    pub(crate) sockets: Vec<(NamespaceId, SocketIndex)>,
     /// Namespaces whose CONNECT is still being decided.
-    pub(super) joining: Vec<Arc<str>>,
+    pub(crate) joining: Vec<Arc<str>>,
     /// The assigned linked server, once the client has requested a linked namespace.
-    pub(super) server_binding: Option<Box<ServerBinding>>,
+    pub(crate) server_binding: Option<Box<ServerBinding>>,
     /// Present while reading is paused.
-    pub(super) pause: Option<Box<ReadPause>>,
+    pub(crate) pause: Option<Box<ReadPause>>,
     /// The deadline for which the connection's timer is armed.
-    pub(super) timer_at: Option<Instant>,
+    pub(crate) timer_at: Option<Instant>,
     /// Whether the connection is in the shard's list to flush.
-    pub(super) dirty: bool,
-    pub(super) handshake: Arc<Handshake>,
+    pub(crate) dirty: bool,
+    pub(crate) handshake: Arc<Handshake>,
     /// Whether the handshake counts against the address's limit.
-    pub(super) rate_limit_class: RateLimitClass,
-    pub(super) opened_at: Instant,
+    pub(crate) rate_limit_class: RateLimitClass,
+    pub(crate) opened_at: Instant,
     /// Bytes written outside a flush; the next flush adds them to the metrics.
     pub(super) bytes_written_early: usize,
     /// Time since which the outbox has been over the soft limit without the client reading
@@ -73,95 +71,80 @@ pub(crate) struct Connection {
     pub(super) over_limit_since: Option<Instant>,
 }
 
-/// Limits on the bytes queued for one client.
-#[derive(Clone, Copy)]
-pub(super) struct OutboxLimits {
-    /// The limit for any length of time; 0 for none.
-    pub(super) soft: usize,
-    /// The limit while the client keeps reading.
-    pub(super) hard: usize,
-}
-
 impl Connection {
+    /// Creates a connection without sockets or an attached transport.
+    pub(crate) fn new(
+        sid: Arc<str>,
+        machine: ConnectionMachine,
+        outbox: Outbox,
+        handshake: Arc<Handshake>,
+        rate_limit_class: RateLimitClass,
+        now: Instant,
+    ) -> Self {
+        Self {
+            generation: 0,
+            sid,
+            machine,
+            outbox,
+            websocket: None,
+            probe: None,
+            poll: None,
+            unwritten_post: None,
+            sockets: Vec::new(),
+            joining: Vec::new(),
+            server_binding: None,
+            pause: None,
+            timer_at: None,
+            dirty: false,
+            handshake,
+            rate_limit_class,
+            opened_at: now,
+            bytes_written_early: 0,
+            over_limit_since: None,
+        }
+    }
+
+    /// Returns the connection's socket in a namespace.
+    pub(crate) fn socket_in(&self, namespace: NamespaceId) -> Option<SocketIndex> {
+        let found = self.sockets.iter().find(|(other, _)| *other == namespace);
+        found.map(|(_, index)| *index)
+    }
+
+    /// Refunds the handshake after a successful recovery or a failure of this node.
+    pub(crate) fn refund_handshake(&mut self, limits: &Limits) {
+        // After one window the hit has expired, and a refund would remove another client's.
+        let counts = self.opened_at.elapsed() < Duration::from_millis(WINDOW_MS);
+        let class = std::mem::replace(&mut self.rate_limit_class, RateLimitClass::Exempt);
+        if class == RateLimitClass::Counted && counts {
+            limits.refund_handshake(self.handshake.ip, now_ms());
+        }
+    }
+
+    /// Makes the probing WebSocket the transport. Returns `false` if there is none.
+    pub(crate) fn promote_probe(&mut self, counters: &mut LocalCounters) -> bool {
+        let Some(probe) = self.probe.take() else {
+            return false;
+        };
+        let (websocket, mut outbox) = *probe;
+        let waiting = std::mem::take(&mut self.outbox);
+        let before = waiting.bytes();
+        // Nothing may follow a close frame, so in that case the packets queued for polling are
+        // lost.
+        if !websocket.is_closing() {
+            outbox.append_all(waiting);
+        }
+        counters.update_outbox_bytes(before, outbox.bytes());
+        self.outbox = outbox;
+        self.websocket = Some(Box::new(websocket));
+        self.unwritten_post = None;
+        true
+    }
+
     /// Returns the connection's details for a linked server.
-    pub(super) fn info(&self) -> ConnectionInfo {
+    pub(crate) fn info(&self) -> ConnectionInfo {
         ConnectionInfo {
             handshake: self.handshake.clone(),
             transport: self.machine.transport(),
-        }
-    }
-
-    /// Queues output by calling `push` with a byte limit. Does nothing after a close frame.
-    ///
-    /// One turn may produce more than the soft limit for a healthy client, so on overflow the
-    /// outbox is written first. If the output still does not fit, the hard limit applies for a
-    /// while. An error is the reason to close the connection.
-    pub(super) fn queue(
-        &mut self,
-        limits: OutboxLimits,
-        mut push: impl FnMut(&mut Outbox, usize) -> PushOutcome,
-    ) -> Result<PushOutcome, Reason> {
-        if self.websocket.as_ref().is_some_and(|it| it.is_closing()) {
-            return Ok(PushOutcome::Queued);
-        }
-        let pushed = push(&mut self.outbox, limits.soft);
-        if pushed != PushOutcome::Overflow {
-            return Ok(pushed);
-        }
-        if let Some(websocket) = self.websocket.as_mut().filter(|it| !it.is_blocked()) {
-            let before = self.outbox.bytes();
-            let written = websocket.write(&mut self.outbox);
-            self.bytes_written_early += before.saturating_sub(self.outbox.bytes());
-            if written == WriteStatus::Broken {
-                return Err(Reason::TransportClose);
-            }
-            let pushed = push(&mut self.outbox, limits.soft);
-            if pushed != PushOutcome::Overflow {
-                return Ok(pushed);
-            }
-        }
-        let now = Instant::now();
-        self.over_limit_since.get_or_insert(now);
-        if self.is_slow(now) {
-            return Err(Reason::SlowReader);
-        }
-        match push(&mut self.outbox, limits.hard) {
-            PushOutcome::Overflow => Err(Reason::SlowReader),
-            pushed => Ok(pushed),
-        }
-    }
-
-    /// Takes the body of a poll response, with at most `payload` bytes unless it is a single
-    /// packet.
-    pub(super) fn take_poll(&mut self, payload: usize) -> Bytes {
-        let max_packets = match self.handshake.accepts_unlimited_packets {
-            true => usize::MAX,
-            false => engine::MAX_POLL_PACKETS,
-        };
-        engine::encode_payload(&self.outbox.take_poll(payload, max_packets))
-    }
-
-    /// Returns whether the outbox has been over the soft limit for too long without progress.
-    pub(super) fn is_slow(&self, now: Instant) -> bool {
-        /// Longer than the gap between a healthy client's polls.
-        const SLOW_READER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
-        self.over_limit_since
-            .is_some_and(|since| now.saturating_duration_since(since) >= SLOW_READER_TIMEOUT)
-    }
-
-    /// Restarts or clears the slow-reader timer if the outbox has shrunk below `before` bytes.
-    pub(super) fn record_read_progress(&mut self, before: usize, limit: usize) {
-        let left = self.outbox.bytes();
-        if self.over_limit_since.is_some() && left < before {
-            self.over_limit_since = (left > limit).then(Instant::now);
-        }
-    }
-
-    /// Returns whether output queued now would be written by the next flush.
-    pub(super) fn is_writable(&self) -> bool {
-        match &self.websocket {
-            Some(websocket) => !websocket.is_blocked(),
-            None => self.poll.is_some(),
         }
     }
 }

@@ -10,10 +10,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{
-    rooms::SocketIndex,
-    state::{ShardState, connection_of},
-};
 use crate::{
     event::{Delivery, Emit, EncodedEvent},
     protocol::frame::{Frame, total_ws_len},
@@ -25,13 +21,13 @@ const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// Consecutive emits to one room, collected within a turn.
 #[derive(Default)]
-pub(super) struct EmitBatch {
+pub(crate) struct EmitBatch {
     emits: Vec<Arc<Emit>>,
     bytes: usize,
 }
 
 /// The concatenated frames of a batch.
-struct CoalescedFrames {
+pub(crate) struct CoalescedFrames {
     /// For clients without a `pid`.
     plain: Bytes,
     /// For clients with a `pid`. Shares `plain` unless an event ends in a string.
@@ -39,6 +35,17 @@ struct CoalescedFrames {
 }
 
 impl EmitBatch {
+    /// Returns the emits, in order.
+    pub(crate) fn emits(&self) -> &[Arc<Emit>] {
+        &self.emits
+    }
+
+    /// Empties the batch, keeping its allocation.
+    pub(super) fn clear(&mut self) {
+        self.emits.clear();
+        self.bytes = 0;
+    }
+
     /// Adds an emit. Returns `false` if it cannot be coalesced with this batch.
     pub(super) fn add(&mut self, emit: &Arc<Emit>) -> bool {
         let bytes = total_ws_len(emit.body.pid_frames());
@@ -59,77 +66,9 @@ impl EmitBatch {
     }
 }
 
-impl ShardState {
-    /// Batches an emit if possible. It is delivered no later than the next `deliver_batch`.
-    pub(super) fn batch_emit(&mut self, emit: &Arc<Emit>) {
-        if self.emit_batch.add(emit) {
-            return;
-        }
-        self.deliver_batch();
-        if !self.emit_batch.add(emit) {
-            self.emit(emit);
-        }
-    }
-
-    /// Delivers the current batch. Must be called before any other operation on the shard.
-    pub(super) fn deliver_batch(&mut self) {
-        let mut batch = std::mem::take(&mut self.emit_batch);
-        match &batch.emits[..] {
-            [] => {}
-            [emit] => self.emit(emit),
-            emits => {
-                let before = self.counters.deliveries;
-                let targets = self.collect_targets(&emits[0]);
-                let coalesced = CoalescedFrames::from_emits(emits);
-                self.report_sent(&targets, emits);
-                for index in &targets {
-                    self.deliver_batch_to(*index, emits, &coalesced);
-                }
-                self.targets = targets;
-                self.track_unflushed(before, emits);
-            }
-        }
-        batch.emits.clear();
-        batch.bytes = 0;
-        // Reuse the allocation.
-        self.emit_batch = batch;
-    }
-
-    fn deliver_batch_to(
-        &mut self,
-        index: SocketIndex,
-        emits: &[Arc<Emit>],
-        coalesced: &CoalescedFrames,
-    ) {
-        let limits = self.outbox_limits();
-        let Some(socket) = self.sockets.get(index as usize) else {
-            return;
-        };
-        let key = socket.connection;
-        let bytes = match socket.has_record() {
-            true => &coalesced.with_pid,
-            false => &coalesced.plain,
-        };
-        let is_held = socket.connect_buffer.is_some() || socket.snapshot_buffer.is_some();
-        let connection = connection_of(&mut self.connections, key);
-        let Some(connection) = connection.filter(|it| !is_held && it.websocket.is_some()) else {
-            // Poll responses and buffers need individual packets.
-            return emits.iter().for_each(|emit| self.deliver_to(index, emit));
-        };
-        let before = connection.outbox.bytes();
-        let queued = connection.queue(limits, |outbox, limit| {
-            outbox.push_coalesced(bytes.clone(), limit)
-        });
-        self.counters
-            .update_outbox_bytes(before, connection.outbox.bytes());
-        self.counters.deliveries += emits.len() as u64;
-        self.counters.packets_out += emits.len() as u64;
-        self.after_enqueue(key, queued.err());
-    }
-}
-
 impl CoalescedFrames {
-    fn from_emits(emits: &[Arc<Emit>]) -> Self {
+    /// Concatenates the frames of `emits`.
+    pub(crate) fn from_emits(emits: &[Arc<Emit>]) -> Self {
         let plain = concat_frames(emits, EncodedEvent::plain_frames);
         let differs = emits.iter().any(|emit| emit.body.has_distinct_pid_frames());
         let with_pid = if differs {
@@ -138,6 +77,14 @@ impl CoalescedFrames {
             plain.clone()
         };
         Self { plain, with_pid }
+    }
+
+    /// Returns the frames for a client with or without a `pid`.
+    pub(crate) fn for_client(&self, has_pid: bool) -> &Bytes {
+        match has_pid {
+            true => &self.with_pid,
+            false => &self.plain,
+        }
     }
 }
 

@@ -5,24 +5,17 @@
 //! committed. Every later change then reaches the socket as an emit, which is buffered here until
 //! the snapshot's effects are applied.
 
-use std::{collections::HashSet, panic::AssertUnwindSafe, sync::Arc};
+use std::{collections::HashSet, sync::Arc};
 
-use futures_util::FutureExt;
-
-use super::{
-    command::{Command, SocketKey},
-    interest_barrier::BarrierAction,
-    state::ShardState,
-};
 use crate::{
     event::{Delivery, Emit},
     handler::{BoxFuture, Effect},
-    protocol::{frame::total_ws_len, reason::Reason},
+    protocol::frame::total_ws_len,
 };
 
 /// A socket's pending snapshots and the emits buffered for them.
 #[derive(Default)]
-pub(super) struct SnapshotBuffer {
+pub(crate) struct SnapshotBuffer {
     snapshots: Vec<PendingSnapshot>,
     /// Buffered emits, in order.
     emits: Vec<Arc<Emit>>,
@@ -40,15 +33,50 @@ struct PendingSnapshot {
 }
 
 impl SnapshotBuffer {
+    /// Adds a snapshot that `work` will read, and starts buffering emits to `rooms`.
+    pub(crate) fn add(
+        &mut self,
+        snapshot_id: u64,
+        rooms: Vec<Arc<str>>,
+        work: BoxFuture<Vec<Effect>>,
+    ) {
+        self.snapshots.push(PendingSnapshot {
+            snapshot_id,
+            rooms,
+            work: Some(work),
+            passed_barrier: false,
+        });
+    }
+
+    /// Marks a snapshot as past the interest barrier.
+    pub(crate) fn pass_barrier(&mut self, snapshot_id: u64) {
+        for snapshot in &mut self.snapshots {
+            snapshot.passed_barrier |= snapshot.snapshot_id == snapshot_id;
+        }
+    }
+
+    /// Takes the id and work of each snapshot that has passed the barrier and has not started.
+    pub(crate) fn take_ready(&mut self) -> Vec<(u64, BoxFuture<Vec<Effect>>)> {
+        let ready = self.snapshots.iter_mut().filter(|it| it.passed_barrier);
+        ready
+            .filter_map(|it| Some((it.snapshot_id, it.work.take()?)))
+            .collect()
+    }
+
+    /// Returns whether any snapshot is not yet complete.
+    pub(crate) fn has_snapshots(&self) -> bool {
+        !self.snapshots.is_empty()
+    }
+
     /// Returns whether an emit must be buffered. Recoverable ones always are, because rooms share
     /// slots and the cursor must not pass a buffered event.
-    pub(super) fn must_buffer(&self, emit: &Emit) -> bool {
+    pub(crate) fn must_buffer(&self, emit: &Emit) -> bool {
         let is_of = |room| self.snapshots.iter().any(|work| work.rooms.contains(room));
         matches!(emit.delivery, Delivery::Recoverable { .. }) || emit.rooms.iter().any(is_of)
     }
 
     /// Buffers an emit and returns the buffer's size in bytes.
-    pub(super) fn push(&mut self, emit: Arc<Emit>) -> usize {
+    pub(crate) fn push(&mut self, emit: Arc<Emit>) -> usize {
         self.bytes += total_ws_len(emit.body.plain_frames());
         self.emits.push(emit);
         self.bytes
@@ -56,7 +84,7 @@ impl SnapshotBuffer {
 
     /// Completes a snapshot and returns the emits that no longer wait, in order. Only the newest
     /// value of each conflated room remains.
-    fn complete(&mut self, snapshot_id: u64) -> Vec<Arc<Emit>> {
+    pub(crate) fn complete(&mut self, snapshot_id: u64) -> Vec<Arc<Emit>> {
         self.snapshots
             .retain(|work| work.snapshot_id != snapshot_id);
         let held = std::mem::take(&mut self.emits);
@@ -83,125 +111,6 @@ fn newest_values(emits: Vec<Arc<Emit>>) -> Vec<Arc<Emit>> {
     });
     newest.reverse();
     newest
-}
-
-impl ShardState {
-    /// Starts buffering emits to `rooms`, and runs `work` as soon as the preceding joins could be
-    /// acknowledged.
-    pub(super) fn schedule_snapshot(
-        &mut self,
-        key: SocketKey,
-        mut rooms: Vec<Arc<str>>,
-        work: BoxFuture<Vec<Effect>>,
-    ) {
-        let snapshot_id = u64::from(self.next_generation());
-        let presence = rooms
-            .iter()
-            .find_map(|room| self.presence_entry(key.index, room));
-        if let Some((_, socket)) = presence {
-            // The presence user list goes to the socket's own room, and must stay in order with
-            // joins and leaves.
-            let socket = socket.clone();
-            rooms.push(socket);
-        }
-        let Some(socket) = self.socket(key) else {
-            return;
-        };
-        let buffer = socket.snapshot_buffer.get_or_insert_default();
-        buffer.snapshots.push(PendingSnapshot {
-            snapshot_id,
-            rooms,
-            work: Some(work),
-            passed_barrier: false,
-        });
-        self.run_after_barrier(key, BarrierAction::StartSnapshot(snapshot_id));
-    }
-
-    /// Marks a snapshot as past the interest barrier, and starts it unless a record write is in
-    /// flight.
-    pub(super) fn on_snapshot_barrier_passed(&mut self, key: SocketKey, snapshot_id: u64) {
-        let Some(socket) = self.socket(key) else {
-            return;
-        };
-        let snapshots = socket
-            .snapshot_buffer
-            .iter_mut()
-            .flat_map(|it| &mut it.snapshots);
-        snapshots
-            .filter(|work| work.snapshot_id == snapshot_id)
-            .for_each(|work| work.passed_barrier = true);
-        if !socket.is_writing() {
-            self.start_ready_snapshots(key);
-        }
-    }
-
-    /// Starts the snapshots that have passed the barrier. Call only when no record write is in
-    /// flight.
-    pub(super) fn start_ready_snapshots(&mut self, key: SocketKey) {
-        let Some(socket) = self.socket(key) else {
-            return;
-        };
-        let connection = socket.connection;
-        let snapshots = socket
-            .snapshot_buffer
-            .iter_mut()
-            .flat_map(|it| &mut it.snapshots);
-        let due = snapshots.filter(|work| work.passed_barrier);
-        let due: Vec<_> = due
-            .filter_map(|it| Some((it.snapshot_id, it.work.take()?)))
-            .collect();
-        for (snapshot_id, work) in due {
-            let mailbox = self.plane.shards[self.index].mailbox.clone();
-            let done = async move {
-                // Catch panics, or the buffered emits would never be released.
-                let outcome = AssertUnwindSafe(work).catch_unwind().await;
-                let effects = outcome.unwrap_or_else(|_| vec![Effect::Disconnect { close: true }]);
-                let finished = Some(snapshot_id);
-                let done = Command::Effects {
-                    socket: key,
-                    effects,
-                    snapshot_id: finished,
-                };
-                let _ = mailbox.send(done).await;
-            };
-            if !self.submit_job(Box::pin(done), Some(connection)) {
-                return self.close(connection, Reason::Unavailable);
-            }
-        }
-    }
-
-    /// Applies a snapshot's effects, then delivers the emits that were buffered for it.
-    pub(super) fn finish_snapshot(
-        &mut self,
-        key: SocketKey,
-        snapshot_id: u64,
-        effects: Vec<Effect>,
-    ) {
-        self.run_effects(key, effects, true);
-        let Some(socket) = self.socket(key) else {
-            return;
-        };
-        let Some(buffer) = &mut socket.snapshot_buffer else {
-            return;
-        };
-        let emits = buffer.complete(snapshot_id);
-        if buffer.snapshots.is_empty() {
-            socket.snapshot_buffer = None;
-        }
-        let namespace = socket.namespace;
-        for emit in emits {
-            let Some(socket) = self.socket(key) else {
-                return;
-            };
-            let id = socket.id.clone();
-            let rooms = &self.rooms;
-            // The socket may have left the room meanwhile.
-            let is_in = |room: &Arc<str>| *room == id || rooms.contains(namespace, room, key.index);
-            if emit.rooms.iter().any(is_in) {
-                self.deliver_to(key.index, &emit);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

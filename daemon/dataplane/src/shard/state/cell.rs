@@ -5,7 +5,7 @@ use std::{
     rc::{Rc, Weak},
 };
 
-use super::state::ShardState;
+use super::ShardState;
 
 /// Empty only while the thread is parked, when none of its tasks run.
 type StateSlot = RefCell<Option<Box<ShardState>>>;
@@ -23,14 +23,14 @@ pub struct StateCell(Rc<StateSlot>);
 
 impl StateCell {
     /// Wraps `state` and registers it as the current thread's.
-    pub(super) fn new(state: ShardState) -> Self {
+    pub(in crate::shard) fn new(state: ShardState) -> Self {
         let slot = Rc::new(RefCell::new(Some(Box::new(state))));
         CURRENT_STATE.set(Rc::downgrade(&slot));
         Self(slot)
     }
 
     /// Returns the current thread's state, if it is a shard's thread.
-    pub(super) fn current() -> Option<Self> {
+    pub(in crate::shard) fn current() -> Option<Self> {
         CURRENT_STATE.with_borrow(Weak::upgrade).map(Self)
     }
 
@@ -50,7 +50,10 @@ impl StateCell {
     }
 
     /// Swaps the state in or out, as the thread unparks or parks.
-    pub(super) fn replace(&self, state: Option<Box<ShardState>>) -> Option<Box<ShardState>> {
+    pub(in crate::shard) fn replace(
+        &self,
+        state: Option<Box<ShardState>>,
+    ) -> Option<Box<ShardState>> {
         self.0.replace(state)
     }
 }
@@ -59,6 +62,6 @@ impl ShardState {
     /// Returns a handle for spawning a task on this shard. Returns `None` during shutdown or an
     /// inline delivery.
     pub(crate) fn state_cell(&self) -> Option<StateCell> {
-        StateCell::current().filter(|_| !self.is_parked)
+        StateCell::current().filter(|_| !self.event_loop.is_parked())
     }
 }

@@ -3,6 +3,10 @@
 //! Rooms are joined before the record is written or the history is read. Events that arrive
 //! meanwhile are buffered.
 
+mod admit;
+mod approval;
+mod reply;
+
 use std::{
     collections::HashMap,
     future::poll_fn,
@@ -15,23 +19,20 @@ use std::{
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
 
-use super::{
-    admit,
-    app_admission::ConnectPhase,
-    command::{ConnectOutcome, ConnectionKey, SocketKey},
-    connection::RateLimitClass,
-    interest_barrier::BarrierAction,
-    linked_clients::LinkedSocket,
-    rooms::SocketIndex,
-    state::{ConnectBuffer, ShardState, Socket},
-    state_cell::StateCell,
-};
+use super::{ShardState, cell::StateCell};
 use crate::{
     event::BROADCAST_ROOM,
     handler::{Admission, ConnectError, ConnectRequest},
     protocol::{reason::Reason, socket},
     recovery::socket_state::{OwnedRecord, RecoveryState, ReturningClient, SocketStart},
     rejection_log::{self, Cause},
+    shard::{
+        connections::RateLimitClass,
+        keys::{ConnectionKey, SocketKey},
+        metrics::ConnectOutcome,
+        rooms::BarrierAction,
+        sockets::{ConnectBuffer, ConnectPhase, LinkedSocket, Socket},
+    },
     transport::outbox::DropPolicy,
 };
 
@@ -102,7 +103,8 @@ async fn decide_admission(
         Ok(Some(outcome)) => return Some(outcome),
         Ok(None) => state
             .borrow_mut()
-            .connection(connection)?
+            .connections
+            .get_mut(connection)?
             .machine
             .on_admission_started(),
         Err(_) => {
@@ -119,7 +121,7 @@ async fn decide_admission(
 /// its rooms.
 async fn wait_for_record_commit(state: &StateCell, socket: SocketKey) -> Option<()> {
     loop {
-        let write_done = state.borrow_mut().write_waiter(socket)?;
+        let write_done = state.borrow_mut().sockets.write_waiter(socket)?;
         match write_done {
             // The sender signals by being dropped.
             Some(write_done) => drop(write_done.await),
@@ -138,33 +140,6 @@ async fn wait_for_peer_acks(state: &StateCell, socket: SocketKey) -> Option<()> 
     rx.await.ok()
 }
 
-impl StateCell {
-    /// Runs `work` on the control plane for a waiting client. If that fails, closes the connection
-    /// so that the client retries.
-    pub(super) fn run_on_control_plane<T: Send + 'static>(
-        &self,
-        connection: ConnectionKey,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> impl Future<Output = Option<T>> {
-        let (result, result_rx) = oneshot::channel();
-        // Boxed outside the returned future, which must stay small because thousands of clients may
-        // connect at once.
-        let work = Box::pin(async move { drop(result.send(work.await)) });
-        let is_queued = self.borrow_mut().submit_job(work, Some(connection));
-        let state = self.clone();
-        async move {
-            let result = match is_queued {
-                true => result_rx.await.ok(),
-                false => None,
-            };
-            if result.is_none() {
-                state.borrow_mut().close(connection, Reason::Unavailable);
-            }
-            result
-        }
-    }
-}
-
 impl ShardState {
     /// Validates a CONNECT packet and spawns `run_connect` for it.
     pub(super) fn handle_connect(
@@ -179,7 +154,7 @@ impl ShardState {
         }
         if plane.handler.namespace(&namespace).is_none() {
             self.metrics.record_connect(ConnectOutcome::Refused);
-            if let Some(connection) = self.connection(key) {
+            if let Some(connection) = self.connections.get_mut(key) {
                 let (name, ip) = (
                     rejection_log::redact_path(&namespace),
                     connection.handshake.ip,
@@ -190,7 +165,7 @@ impl ShardState {
             return self.send(key, &[error_frame], DropPolicy::Never);
         }
         let joined = self.socket_in(key, &namespace).is_some();
-        let Some(connection) = self.connection(key) else {
+        let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         if plane.handler.is_linked(&namespace) && connection.handshake.headers.is_none() {
@@ -235,7 +210,7 @@ impl ShardState {
         namespace: &Arc<str>,
         outcome: AdmissionResult,
     ) -> Option<(Admission, SocketStart)> {
-        let connection = self.connection(key);
+        let connection = self.connections.get_mut(key);
         let connecting = connection.and_then(|connection| {
             let at = connection.joining.iter().position(|it| it == namespace)?;
             connection.joining.swap_remove(at);
@@ -265,7 +240,7 @@ impl ShardState {
                 return None;
             }
         };
-        let defer_reason = if self.has_session_ended(&admission) {
+        let defer_reason = if self.sockets.has_session_ended(&admission) {
             // The session ended during admission; the retry will be rejected.
             Some(Reason::Unavailable)
         } else {
@@ -279,16 +254,9 @@ impl ShardState {
             self.close(key, reason);
             return None;
         }
-        self.connection(key)?.machine.on_joined();
-        self.rearm(key);
+        self.connections.get_mut(key)?.machine.on_joined();
+        self.connections.rearm(key, &mut self.timers);
         Some((admission, start))
-    }
-
-    fn has_session_ended(&self, admission: &Admission) -> bool {
-        let session = admission.session.as_deref();
-        let ended = session.and_then(|session| self.ended_sessions.get(session));
-        ended
-            .is_some_and(|(_, user)| user.is_none() || user.as_deref() != admission.user.as_deref())
     }
 
     /// Creates a socket and joins its rooms. Also returns the recovery details of a returning
@@ -339,11 +307,10 @@ impl ShardState {
                 _ => LinkedSocket::new(events),
             })
         });
-        let generation = self.next_generation();
-        let owner = record.as_ref().map(|record| record.owner.connection);
+        let owner = record.as_ref().map(|record| record.owner);
         let index = self.sockets.insert(Socket {
-            generation,
-            id: id.clone(),
+            generation: 0,
+            id,
             namespace,
             namespace_name: name,
             connection,
@@ -359,13 +326,13 @@ impl ShardState {
             auth,
             phase: ConnectPhase::Preparing,
             linked,
-        }) as SocketIndex;
+        });
         self.metrics.sockets.fetch_add(1, Relaxed);
-        self.by_id.insert(id, index);
         if let Some(owner) = owner {
-            self.by_record_owner.insert(owner, index);
+            self.recovery.add_owner(owner, index);
         }
-        self.connection(connection)?
+        self.connections
+            .get_mut(connection)?
             .sockets
             .push((namespace, index));
         self.join(index, &Arc::from(BROADCAST_ROOM));
@@ -373,13 +340,13 @@ impl ShardState {
             self.join(index, room);
         }
         self.follow_own_room(index);
-        let key = self.socket_key(index);
+        let key = self.sockets.key_of(index);
         let SocketStart::Returning(returning) = start else {
             return Some((key, None));
         };
         // Block writes from now on: a record written before the missed events are read would reset
         // the rooms' start positions.
-        self.recovery_state(key)?.begin_reading();
+        self.sockets.recovery_mut(key)?.begin_reading();
         Some((key, Some(returning)))
     }
 }

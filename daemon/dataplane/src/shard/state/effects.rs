@@ -1,24 +1,61 @@
-//! Applies the effects that a handler requested, and submits jobs to the control plane.
+//! Calls the handler, and applies the effects that it requests.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::{
-    command::{Command, ConnectionKey, Job, QueuedJob, SocketKey},
-    interest_barrier::BarrierAction,
-    state::{ShardState, connection_of},
-};
+use super::ShardState;
 use crate::{
-    event::{BROADCAST_ROOM, EmitRequest, EncodedEvent, Event, RoomClass, RoomName},
-    handler::{BoxFuture, Effect, EffectSender},
-    protocol::socket,
+    event::{EmitRequest, EncodedEvent, Event, RoomName},
+    handler::{BoxFuture, Effect, EffectSender, SocketContext},
+    protocol::{reason::Reason, socket},
+    shard::{
+        command::Command,
+        keys::{SocketIndex, SocketKey},
+        rooms::BarrierAction,
+    },
     transport::outbox::DropPolicy,
 };
 
 impl ShardState {
+    /// Calls the handler and applies its effects. If it panics, discards the effects and closes the
+    /// connection.
+    pub(super) fn call_handler(
+        &mut self,
+        index: SocketIndex,
+        decide: impl FnOnce(&mut SocketContext<'_>),
+    ) {
+        let rooms: Vec<Arc<str>> = self.rooms.of(index).cloned().collect();
+        let mut effects = Vec::new();
+        let outcome = self.sockets.view(index, &self.connections).map(|socket| {
+            let mut context = SocketContext {
+                socket,
+                rooms: &rooms,
+                effects: &mut effects,
+            };
+            catch_unwind(AssertUnwindSafe(|| decide(&mut context)))
+        });
+        match outcome {
+            Some(Ok(())) => {
+                let key = self.sockets.key_of(index);
+                self.apply_effects(key, effects);
+            }
+            Some(Err(_)) => {
+                self.counters.panics += 1;
+                let connection = self.sockets[index].connection;
+                self.close(connection, Reason::ForcedClose);
+            }
+            None => {}
+        }
+    }
+
     /// Applies effects in order. An acknowledgement that follows a room change waits until the
     /// socket's record is committed and peers know of the change.
-    pub(super) fn apply_effects(&mut self, key: SocketKey, effects: Vec<Effect>) {
+    pub(in crate::shard) fn apply_effects(&mut self, key: SocketKey, effects: Vec<Effect>) {
         self.run_effects(key, effects, false);
     }
 
@@ -33,7 +70,7 @@ impl ShardState {
         let mut rooms_changed = false;
         let mut must_wait = !joins_confirmed;
         for effect in effects {
-            if self.socket(key).is_none() {
+            if !self.sockets.contains(key) {
                 return;
             }
             match effect {
@@ -87,44 +124,6 @@ impl ShardState {
         }
     }
 
-    /// Joins a room, or cancels a pending leave. Returns whether the socket's rooms changed.
-    pub(super) fn join_or_rejoin(&mut self, key: SocketKey, room: &RoomName) -> bool {
-        let recovery = self.recovery_state(key);
-        let stays = recovery.is_some_and(|recovery| recovery.rejoin(room));
-        if stays && let Some((room_user, socket)) = self.presence_entry(key.index, room) {
-            self.plane
-                .room_index
-                .presence
-                .resend_user_list(&room_user, socket);
-        }
-        self.join(key.index, room) || stays
-    }
-
-    /// Leaves a room, and returns whether the socket's rooms changed.
-    ///
-    /// A recoverable room keeps delivering until a record without it is committed. Otherwise other
-    /// rooms of the slot would advance the cursor, and a client that recovered in between would
-    /// have a gap in a room that it is still in.
-    pub(super) fn leave_after_commit(&mut self, key: SocketKey, room: &str) -> bool {
-        if room == BROADCAST_ROOM {
-            return false;
-        }
-        let plane = self.plane.clone();
-        let Some(socket) = self.sockets.get_mut(key.index as usize) else {
-            return false;
-        };
-        let is_member = self.rooms.contains(socket.namespace, room, key.index);
-        let name = &socket.namespace_name;
-        if is_member
-            && let Some(recovery) = &mut socket.recovery
-            && plane.handler.class(name, room) == RoomClass::Recoverable
-            && recovery.leave(room)
-        {
-            return true;
-        }
-        self.leave(key.index, room)
-    }
-
     fn queue_ack(
         &mut self,
         key: SocketKey,
@@ -133,7 +132,7 @@ impl ShardState {
         attachments: &[Bytes],
         must_wait: bool,
     ) {
-        let Some(socket) = self.socket(key) else {
+        let Some(socket) = self.sockets.get(key) else {
             return;
         };
         let connection = socket.connection;
@@ -147,15 +146,12 @@ impl ShardState {
 
     /// Sends a live event to one socket.
     fn emit_to(&mut self, key: SocketKey, event: &Event) {
-        let Some(socket) = self.socket(key) else {
+        let Some(socket) = self.sockets.get(key) else {
             return;
         };
         let connection = socket.connection;
         let body = EncodedEvent::new(&socket.namespace_name, event, None);
-        self.report_handler_emit(key, event);
-        let Some(socket) = self.socket(key) else {
-            return;
-        };
+        self.admin.report_handler_emit(socket, event);
         let frames = if socket.has_record() {
             body.pid_frames()
         } else {
@@ -201,39 +197,5 @@ impl ShardState {
         };
         // Not tied to the connection: the request completes even if the client disconnects.
         self.submit_job(Box::pin(work), None);
-    }
-
-    /// Submits a job to the control plane. Returns `false` if the backlog is full.
-    ///
-    /// Jobs that do not fit the queue wait in the backlog, because a reconnect storm can arrive in
-    /// one turn. A job that is `connection` a connection is dropped if that closes first.
-    pub(super) fn submit_job(&mut self, work: Job, connection: Option<ConnectionKey>) -> bool {
-        /// Maximum number of jobs in one shard's backlog.
-        const MAX_BACKLOG: usize = 64 << 10;
-        if self.job_backlog.len() >= MAX_BACKLOG {
-            tracing::warn!("the control plane is overloaded; a client's request was dropped");
-            return false;
-        }
-        self.job_backlog.push_back(QueuedJob { work, connection });
-        self.drain_job_backlog();
-        if !self.job_backlog.is_empty() {
-            self.wake.notify_one();
-        }
-        true
-    }
-
-    /// Moves jobs from the backlog to the control plane's queue until that is full.
-    pub(super) fn drain_job_backlog(&mut self) {
-        while let Some(next) = self.job_backlog.pop_front() {
-            let connections = &mut self.connections;
-            let is_gone = |key| connection_of(connections, key).is_none();
-            if next.connection.is_some_and(is_gone) {
-                continue;
-            }
-            match self.plane.jobs.try_reserve() {
-                Ok(permit) => permit.send(next.work),
-                Err(_) => return self.job_backlog.push_front(next),
-            }
-        }
     }
 }

@@ -9,7 +9,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::state::ShardState;
+use super::ShardState;
 use crate::{event::Emit, locks::lock, protocol::frame::total_ws_len};
 
 /// Maximum recipients and bytes of an inline delivery. Small, because a waking shard must wait for
@@ -23,16 +23,16 @@ pub struct ParkedState(Mutex<Option<Box<ShardState>>>);
 
 impl ParkedState {
     /// Stores the state as the shard's thread parks.
-    pub(super) fn park(&self, mut state: Box<ShardState>) {
-        state.is_parked = true;
+    pub(in crate::shard) fn park(&self, mut state: Box<ShardState>) {
+        state.event_loop.set_parked(true);
         *lock(&self.0) = Some(state);
     }
 
     /// Takes the state back as the thread wakes. Returns `None` if an inline delivery panicked and
     /// left it inconsistent.
-    pub(super) fn unpark(&self) -> Option<Box<ShardState>> {
+    pub(in crate::shard) fn unpark(&self) -> Option<Box<ShardState>> {
         let mut state = self.0.lock().ok()?.take()?;
-        state.is_parked = false;
+        state.event_loop.set_parked(false);
         Some(state)
     }
 
@@ -48,9 +48,9 @@ impl ParkedState {
         };
         state.step(|state| {
             state.emit(emit);
-            let dirty = state.begin_flush();
+            let dirty = state.delivery.begin_flush(&state.counters);
             state.flush_slice(&dirty);
-            state.end_flush(dirty);
+            state.delivery.end_flush(dirty, &state.metrics);
         });
         true
     }
@@ -58,7 +58,7 @@ impl ParkedState {
 
 impl ShardState {
     fn is_idle(&self) -> bool {
-        !self.has_commands() && !self.flushing && self.dirty.is_empty()
+        !self.has_commands() && self.delivery.is_idle()
     }
 
     fn fits_inline(&self, emit: &Emit) -> bool {

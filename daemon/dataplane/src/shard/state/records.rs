@@ -3,27 +3,27 @@
 //! The control plane calls the slot owners through `RecoveryService` and reports back to
 //! `on_record_written`. Each socket has at most one write in flight.
 
+mod failure;
+
 use std::sync::Arc;
 
 use tidings_history::PendingSubscription;
-use tokio::sync::oneshot;
 
-use super::{
-    command::{Command, ConnectionKey, SocketKey},
-    rooms::SocketIndex,
-    state::ShardState,
-    state_cell::StateCell,
-};
+use super::{ShardState, cell::StateCell};
 use crate::{
     event::{BROADCAST_ROOM, RoomClass},
     handler::Admission,
-    protocol::{reason::Reason, socket::EventTemplate},
+    protocol::reason::Reason,
     recovery::{
         record::SavedSocket,
         socket_state::{
-            OwnedRecord, ReadOutcome, RecordKey, RecordRelease, Replay, ReturningClient, RoomFeed,
-            SocketStart, WriteOutcome, record_slot,
+            ReadOutcome, RecordKey, Replay, ReturningClient, RoomFeed, SocketStart, WriteOutcome,
+            record_slot,
         },
+    },
+    shard::{
+        command::Command,
+        keys::{SocketIndex, SocketKey},
     },
     transport::outbox::DropPolicy,
 };
@@ -31,7 +31,7 @@ use crate::{
 impl ShardState {
     /// Subscribes a socket to the room named by its id, if that room is recoverable.
     pub(super) fn follow_own_room(&mut self, index: SocketIndex) {
-        let socket = &mut self.sockets[index as usize];
+        let socket = &mut self.sockets[index];
         let class = self.plane.handler.class(&socket.namespace_name, &socket.id);
         if class == RoomClass::Recoverable {
             let id = socket.id.clone();
@@ -43,12 +43,9 @@ impl ShardState {
     /// flight, schedules another.
     pub(super) fn write_record(&mut self, key: SocketKey) {
         let plane = self.plane.clone();
-        let Some(socket) = self.sockets.get_mut(key.index as usize) else {
+        let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
-        if socket.generation != key.generation {
-            return;
-        }
         let (connection, name) = (socket.connection, socket.namespace_name.clone());
         let is_connecting = socket.connect_buffer.is_some();
         let Some(recovery) = &mut socket.recovery else {
@@ -94,26 +91,14 @@ impl ShardState {
         }
     }
 
-    /// Returns a receiver that closes when the write in flight is done or the socket is gone. The
-    /// inner `None` means that there is no write, and the outer one that there is no socket.
-    pub(super) fn write_waiter(&mut self, key: SocketKey) -> Option<Option<oneshot::Receiver<()>>> {
-        let recovery = self.socket(key)?.recovery.as_mut();
-        let writing = recovery.filter(|recovery| recovery.is_writing());
-        Some(writing.map(|recovery| {
-            let (tx, rx) = oneshot::channel();
-            recovery.write_waiters.push(tx);
-            rx
-        }))
-    }
-
     /// Handles the result of `write_record`.
-    pub(super) fn on_record_written(
+    fn on_record_written(
         &mut self,
         key: SocketKey,
         record: Option<RecordKey>,
         outcome: WriteOutcome,
     ) {
-        let Some(socket) = self.socket(key) else {
+        let Some(socket) = self.sockets.get_mut(key) else {
             if let Some(record) = record {
                 self.release_record(record, Reason::TransportClose);
             }
@@ -121,7 +106,7 @@ impl ShardState {
         };
         let connection = socket.connection;
         let is_new = socket.connect_buffer.is_some() && !socket.recovered;
-        let Some(recovery) = self.recovery_state(key) else {
+        let Some(recovery) = self.sockets.recovery_mut(key) else {
             return;
         };
         let (needs_rewrite, left) = recovery.end_write();
@@ -135,7 +120,7 @@ impl ShardState {
             WriteOutcome::NotCommitted { feeds } if is_new => {
                 // The client has no `pid` yet, so it can continue without recovery.
                 if let Some(held) = recovery.record.take() {
-                    self.by_record_owner.remove(&held.owner.connection);
+                    self.recovery.remove_owner(held.owner);
                 }
                 self.start_feeds(key, feeds);
             }
@@ -145,11 +130,11 @@ impl ShardState {
             WriteOutcome::Lost => return self.on_record_lost(key),
             WriteOutcome::Failed(reason) => return self.close(connection, reason),
         }
-        if self.socket(key).is_none() {
+        if !self.sockets.contains(key) {
             return;
         }
         for room in left {
-            if let Some(recovery) = self.recovery_state(key) {
+            if let Some(recovery) = self.sockets.recovery_mut(key) {
                 recovery.feeds.remove(&room);
             }
             self.leave(key.index, &room);
@@ -157,57 +142,17 @@ impl ShardState {
         self.continue_after_write(key, needs_rewrite);
     }
 
-    /// Closes a connection that lost its record, either to another connection or with a dropped
-    /// branch.
-    fn on_record_lost(&mut self, key: SocketKey) {
-        let Some(socket) = self.socket(key) else {
-            return;
-        };
-        let connection = socket.connection;
-        match self.void_offset(key.index) {
-            true => self.close(connection, Reason::Unavailable),
-            false => self.close(connection, Reason::Replaced),
-        }
-    }
-
-    /// Closes a connection after one of its rooms was reset. First voids the offsets of sockets
-    /// whose records are not quorum-committed and may be lost with the reset.
-    pub(super) fn close_after_reset(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connection(key) else {
-            return;
-        };
-        for (_, index) in connection.sockets.clone() {
-            self.void_offset(index);
-        }
-        self.close(key, Reason::Unavailable);
-    }
-
-    /// Voids a client's offset if its record's last write is not quorum-committed. Returns whether
-    /// that was the case.
-    fn void_offset(&mut self, index: SocketIndex) -> bool {
-        let Some(socket) = self.sockets.get(index as usize) else {
-            return false;
-        };
-        let Some(event_name) = socket.record().and_then(OwnedRecord::void_offset) else {
-            return false;
-        };
-        // A client that awaits its CONNECT reply ignores events, and retries with its previous
-        // offset.
-        if socket.connect_buffer.is_none() {
-            let void = EventTemplate::new(&socket.namespace_name, &event_name, &[], &[]);
-            let connection = socket.connection;
-            self.send(connection, &void.frames(None), DropPolicy::Never);
-        }
-        true
-    }
-
     /// Starts the next write if needed, or else releases everything that waited for this one.
-    pub(super) fn continue_after_write(&mut self, key: SocketKey, needs_rewrite: bool) {
+    fn continue_after_write(&mut self, key: SocketKey, needs_rewrite: bool) {
         if needs_rewrite {
             self.write_record(key);
         }
         // The rewrite may have had nothing to write.
-        let Some(socket) = self.socket(key).filter(|socket| !socket.is_writing()) else {
+        let Some(socket) = self
+            .sockets
+            .get_mut(key)
+            .filter(|socket| !socket.is_writing())
+        else {
             return;
         };
         let connection = socket.connection;
@@ -221,13 +166,13 @@ impl ShardState {
     }
 
     /// Records started feeds for the rooms that the socket is still in.
-    pub(super) fn start_feeds(&mut self, key: SocketKey, feeds: Vec<(String, RoomFeed)>) {
+    fn start_feeds(&mut self, key: SocketKey, feeds: Vec<(String, RoomFeed)>) {
         // A reset before this point was not reported to the socket; later ones are.
         let was_reset = feeds
             .iter()
             .any(|(_, start)| start.listening.is_interrupted());
         let rooms = &self.rooms;
-        let socket = &mut self.sockets[key.index as usize];
+        let socket = &mut self.sockets[key.index];
         let (connection, namespace, id) = (socket.connection, socket.namespace, socket.id.clone());
         let is_in = |room: &String| **room == *id || rooms.contains(namespace, room, key.index);
         if let Some(recovery) = &mut socket.recovery {
@@ -249,34 +194,26 @@ impl ShardState {
 
     /// Queues the release of a closed socket's record. `reason` determines whether the client can
     /// still recover.
-    pub(super) fn release_record(&mut self, (pid, owner): RecordKey, reason: Reason) {
-        if reason != Reason::Replaced {
-            let recoverable = reason.is_recoverable();
-            if !recoverable {
-                self.plane.recovery.mark_ended(&pid);
-            }
-            self.record_releases.push(RecordRelease {
-                pid,
-                owner,
-                recoverable,
-            });
-            if !self.in_step {
-                self.wake.notify_one();
-            }
+    pub(super) fn release_record(&mut self, record: RecordKey, reason: Reason) {
+        if self
+            .recovery
+            .queue_release(record, reason, &self.plane.recovery)
+        {
+            self.event_loop.wake_unless_in_step();
         }
     }
 
     /// Submits the queued record releases to the control plane. If its queue is full, they wait for
     /// the next turn.
-    pub(super) fn submit_record_releases(&mut self) {
-        if self.record_releases.is_empty() {
+    pub(in crate::shard) fn submit_record_releases(&mut self) {
+        if !self.recovery.has_releases() {
             return;
         }
         let Ok(permit) = self.plane.jobs.try_reserve() else {
             return;
         };
         let plane = self.plane.clone();
-        let releases = std::mem::take(&mut self.record_releases);
+        let releases = self.recovery.take_releases();
         permit.send(Box::pin(async move {
             plane.recovery.release_records(releases).await;
         }));
@@ -294,13 +231,13 @@ impl StateCell {
         let plane = self.borrow().plane.clone();
         let (connection, record) = {
             let mut state = self.borrow_mut();
-            let socket = state.socket(key)?;
+            let socket = state.sockets.get_mut(key)?;
             (socket.connection, socket.record()?.key())
         };
         let work = async move { plane.recovery.read_missed(returning).await };
         let read = self.run_on_control_plane(connection, work).await?;
         let mut state = self.borrow_mut();
-        let Some(socket) = state.socket(key) else {
+        let Some(socket) = state.sockets.get_mut(key) else {
             state.release_record(record, Reason::TransportClose);
             return None;
         };
@@ -316,7 +253,11 @@ impl StateCell {
             ReadOutcome::Unrecoverable(fresh_start) => {
                 let namespace = socket.namespace_name.clone();
                 state.end_socket(key.index, Reason::Replaced);
-                state.connection(connection)?.joining.push(namespace);
+                state
+                    .connections
+                    .get_mut(connection)?
+                    .joining
+                    .push(namespace);
                 Some(Err(*fresh_start))
             }
             ReadOutcome::Failed(reason) => {

@@ -6,14 +6,14 @@
 use serde_json::value::RawValue;
 use tidings_storage::json;
 
-use super::context::DataPlane;
 use crate::{
     handler::{Admission, ConnectError, ConnectRequest},
     recovery::socket_state::SocketStart,
+    shard::context::DataPlane,
 };
 
 /// Decides on a CONNECT. Runs on the control plane.
-pub(crate) async fn admit(
+pub(super) async fn admit(
     plane: &DataPlane,
     request: ConnectRequest,
 ) -> Result<(Admission, SocketStart), ConnectError> {
@@ -31,7 +31,7 @@ pub(crate) async fn admit(
 }
 
 /// Fast path for `admit`. Returns `None` if the handler or a record lookup would have to wait.
-pub(crate) fn admit_now(
+pub(super) fn admit_now(
     plane: &DataPlane,
     request: &ConnectRequest,
 ) -> Option<Result<(Admission, SocketStart), ConnectError>> {

@@ -4,43 +4,23 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-use super::{
-    command::{ConnectOutcome, ConnectionKey, SocketKey},
-    state::ShardState,
-};
 use crate::{
     protocol::{reason::Reason, socket},
+    shard::{
+        keys::{ConnectionKey, SocketKey},
+        metrics::ConnectOutcome,
+        sockets::ConnectPhase,
+        state::ShardState,
+    },
     transport::outbox::DropPolicy,
 };
-
-/// The progress of a socket's admission.
-#[derive(Debug)]
-pub(super) enum ConnectPhase {
-    /// The application does not know of the socket yet.
-    Preparing,
-    /// The application is deciding; the sender is signalled on approval.
-    AwaitingApproval(oneshot::Sender<()>),
-    /// The socket was approved, or needed no approval.
-    Admitted,
-}
-
-impl ConnectPhase {
-    pub(super) fn is_admitted(&self) -> bool {
-        matches!(self, Self::Admitted)
-    }
-
-    /// Returns whether the application may know of the socket.
-    pub(super) fn is_known_to_app(&self) -> bool {
-        !matches!(self, Self::Preparing)
-    }
-}
 
 impl ShardState {
     /// Requests approval for a socket. Returns a receiver that is signalled on approval, or `None`
     /// if none is needed.
     pub(super) fn request_approval(&mut self, key: SocketKey) -> Option<oneshot::Receiver<()>> {
         let handler = self.plane.handler.clone();
-        let socket = self.socket(key)?;
+        let socket = self.sockets.get_mut(key)?;
         let is_linked = socket.linked.is_some();
         if !is_linked && !handler.requires_approval(&socket.namespace_name) {
             return None;
@@ -55,8 +35,8 @@ impl ShardState {
     }
 
     /// Approves a socket, which resumes its CONNECT.
-    pub(super) fn approve(&mut self, key: SocketKey) {
-        let phase = self.socket(key).map(|socket| &mut socket.phase);
+    pub(in crate::shard) fn approve(&mut self, key: SocketKey) {
+        let phase = self.sockets.get_mut(key).map(|socket| &mut socket.phase);
         // Ignore duplicates: the socket may already have been approved.
         if let Some(phase @ ConnectPhase::AwaitingApproval(_)) = phase
             && let ConnectPhase::AwaitingApproval(approval_tx) =
@@ -67,11 +47,11 @@ impl ShardState {
     }
 
     /// Rejects a connecting socket permanently, or disconnects one that is already connected.
-    pub(super) fn reject(&mut self, key: SocketKey, message: &str, data: Option<&str>) {
-        let Some(socket) = self.socket(key) else {
+    pub(in crate::shard) fn reject(&mut self, key: SocketKey, message: &str, data: Option<&str>) {
+        let Some(socket) = self.sockets.get(key) else {
             return;
         };
-        if socket.connect_buffer.is_none() {
+        if socket.is_connected() {
             return self.disconnect(key, false);
         }
         let connection = socket.connection;
@@ -81,8 +61,8 @@ impl ShardState {
     }
 
     /// Removes a socket after its CONNECT_ERROR was queued.
-    pub(super) fn finish_rejection(&mut self, key: SocketKey) {
-        let Some(connection) = self.socket(key).map(|socket| socket.connection) else {
+    pub(in crate::shard) fn finish_rejection(&mut self, key: SocketKey) {
+        let Some(connection) = self.sockets.get(key).map(|socket| socket.connection) else {
             return;
         };
         self.metrics.record_connect(ConnectOutcome::Refused);
@@ -94,18 +74,18 @@ impl ShardState {
     /// is closed.
     pub(super) fn arm_rejection_timeout(&mut self, key: ConnectionKey) {
         let timing = self.plane.settings.timing;
-        let Some(connection) = self.connection(key) else {
+        let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
         if connection.sockets.is_empty() && connection.joining.is_empty() {
             connection.machine.on_rejected(&timing, Instant::now());
-            self.rearm(key);
+            self.connections.rearm(key, &mut self.timers);
         }
     }
 
     /// Closes the connection because no decision is available, so that the client retries.
-    pub(super) fn defer_connect(&mut self, key: SocketKey) {
-        let Some(socket) = self.socket(key) else {
+    pub(in crate::shard) fn defer_connect(&mut self, key: SocketKey) {
+        let Some(socket) = self.sockets.get(key) else {
             return;
         };
         let connection = socket.connection;

@@ -1,26 +1,22 @@
 //! Sends the CONNECT reply, then a recovered client's missed events, then the output buffered
 //! during admission.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{
-    app_admission::ConnectPhase,
-    command::{ConnectOutcome, ConnectionKey, SocketKey},
-    connection::RateLimitClass,
-    rooms::SocketIndex,
-    state::{BufferedItem, ConnectBuffer, ShardState},
-};
 use crate::{
     cursor::slot::Position,
     event::{Delivery, EncodedEvent},
-    limits::window::WINDOW_MS,
     protocol::{reason::Reason, socket},
     recovery::socket_state::Replay,
+    shard::{
+        connections::RateLimitClass,
+        keys::{SocketIndex, SocketKey},
+        metrics::ConnectOutcome,
+        sockets::{BufferedItem, ConnectPhase},
+        state::ShardState,
+    },
     transport::outbox::DropPolicy,
 };
 
@@ -37,7 +33,7 @@ impl ShardState {
     }
 
     fn send_connect_reply(&mut self, key: SocketKey) {
-        let Some(socket) = self.socket(key) else {
+        let Some(socket) = self.sockets.get(key) else {
             return;
         };
         let own = || socket.linked.as_ref().and_then(|linked| linked.pid.clone());
@@ -61,7 +57,7 @@ impl ShardState {
             replayed_upto,
             ..
         } = replay;
-        let Some(socket) = self.socket(key) else {
+        let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
         let user = socket.user.clone().unwrap_or_default();
@@ -71,7 +67,7 @@ impl ShardState {
         }
         self.send_connect_reply(key);
         for missed in entries {
-            let Some(socket) = self.socket(key) else {
+            let Some(socket) = self.sockets.get_mut(key) else {
                 return;
             };
             let Some(recovery) = &mut socket.recovery else {
@@ -82,7 +78,7 @@ impl ShardState {
             let frames = body.frames_with_cursor(recovery.cursor());
             self.send_replay(connection, frames);
         }
-        let Some(recovery) = self.recovery_state(key) else {
+        let Some(recovery) = self.sockets.recovery_mut(key) else {
             return;
         };
         recovery.finish_replay(cursor_after, replayed_upto);
@@ -93,9 +89,12 @@ impl ShardState {
             .reconnect_allowance()
             .try_free_recovery(&user)
         {
-            self.refund_handshake(connection);
+            if let Some(connection) = self.connections.get_mut(connection) {
+                connection.refund_handshake(&self.plane.limits);
+            }
         } else if self
-            .connection(connection)
+            .connections
+            .get_mut(connection)
             .is_some_and(|c| c.rate_limit_class == RateLimitClass::RecoveryOnly)
         {
             return self.close(connection, Reason::RateLimited);
@@ -109,46 +108,27 @@ impl ShardState {
         index: SocketIndex,
         received_copies: &[(Bytes, (Arc<str>, Position))],
     ) {
-        let socket = self.sockets.get_mut(index as usize);
+        let socket = self.sockets.at_mut(index);
         let Some(recovery) = socket.and_then(|socket| socket.recovery.as_mut()) else {
             return;
         };
         for (id, (room, position)) in received_copies {
-            let number = self.copies.emit_number(id, room, *position, Instant::now());
-            recovery
-                .received_copies
-                .insert(number, self.copies.oldest());
-        }
-    }
-
-    /// Refunds a connection's handshake after a successful recovery or a failure of this node.
-    pub(super) fn refund_handshake(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connection(key) else {
-            return;
-        };
-        // After one window the hit has expired, and a refund would remove another client's.
-        let counts = connection.opened_at.elapsed() < Duration::from_millis(WINDOW_MS);
-        if std::mem::replace(&mut connection.rate_limit_class, RateLimitClass::Exempt)
-            == RateLimitClass::Counted
-            && counts
-        {
-            let ip = connection.handshake.ip;
-            self.plane
-                .limits
-                .refund_handshake(ip, crate::clock::now_ms());
+            self.recovery.receive_copy(recovery, id, room, *position);
         }
     }
 
     /// Marks a socket as connected, delivers its buffered output, and notifies the handler.
     fn activate_socket(&mut self, key: SocketKey) {
-        let Some(socket) = self.socket(key) else {
+        let Some(socket) = self.sockets.get_mut(key) else {
             return;
         };
         let connection = socket.connection;
         socket.phase = ConnectPhase::Admitted;
-        let ConnectBuffer {
-            items, disconnect, ..
-        } = socket.connect_buffer.take().unwrap_or_default();
+        let (items, disconnect) = socket
+            .connect_buffer
+            .take()
+            .unwrap_or_default()
+            .into_parts();
         self.metrics.record_connect(ConnectOutcome::Accepted);
         for item in items {
             match item {
@@ -158,24 +138,28 @@ impl ShardState {
                 BufferedItem::Emit(emit) => self.deliver_to(key.index, &emit),
                 BufferedItem::Frames(frames) => self.send(connection, &frames, DropPolicy::Never),
             }
-            if self.socket(key).is_none() {
+            if !self.sockets.contains(key) {
                 return;
             }
         }
-        let namespace = self.sockets[key.index as usize].namespace;
+        let namespace = self.sockets[key.index].namespace;
         let rooms: Vec<Arc<str>> = self.rooms.of(key.index).cloned().collect();
         for room in rooms {
             self.send_latest_value(key.index, namespace, &room);
-            if self.socket(key).is_none() {
+            if !self.sockets.contains(key) {
                 return;
             }
         }
-        self.report_connected(key.index);
+        let describe = || {
+            self.sockets
+                .admin_view(key.index, &self.connections, &self.rooms)
+        };
+        self.admin.report_connected(describe);
         let handler = self.plane.handler.clone();
         self.call_handler(key.index, |context| handler.connected(context));
         if let Some(leave) = disconnect {
             self.send(connection, &[leave], DropPolicy::Never);
-            if self.socket(key).is_some() {
+            if self.sockets.contains(key) {
                 self.end_socket(key.index, Reason::ServerDisconnect);
             }
         }

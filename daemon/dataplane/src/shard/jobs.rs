@@ -1,0 +1,65 @@
+//! Jobs that a shard runs on the control plane, and the backlog of those that do not fit its queue.
+
+use std::collections::VecDeque;
+
+use tokio::sync::mpsc;
+
+use crate::{
+    handler::BoxFuture,
+    shard::{connections::ConnectionTable, keys::ConnectionKey},
+};
+
+/// Capacity of the control plane's job queue. When it is full, jobs wait in their shard's backlog.
+pub const JOB_CAPACITY: usize = 4096;
+
+/// Maximum number of jobs in one shard's backlog.
+const MAX_BACKLOG: usize = 64 << 10;
+
+/// Work that a shard runs on the control plane.
+pub type Job = BoxFuture<()>;
+
+/// A job that waits for space in the control plane's queue.
+struct QueuedJob {
+    work: Job,
+    /// If set, the job is dropped when this connection closes first.
+    connection: Option<ConnectionKey>,
+}
+
+/// Jobs that wait for space in the control plane's queue, oldest first. A backlog is needed because
+/// a reconnect storm can arrive in one turn.
+#[derive(Default)]
+pub(super) struct JobBacklog {
+    jobs: VecDeque<QueuedJob>,
+}
+
+impl JobBacklog {
+    /// Appends a job. Returns `false` if the backlog is full.
+    pub(super) fn push(&mut self, work: Job, connection: Option<ConnectionKey>) -> bool {
+        if self.jobs.len() >= MAX_BACKLOG {
+            tracing::warn!("the control plane is overloaded; a client's request was dropped");
+            return false;
+        }
+        self.jobs.push_back(QueuedJob { work, connection });
+        true
+    }
+
+    /// Moves jobs to `queue` until that is full. Drops those whose connection has closed.
+    pub(super) fn drain_into(&mut self, queue: &mpsc::Sender<Job>, connections: &ConnectionTable) {
+        while let Some(next) = self.jobs.pop_front() {
+            if next
+                .connection
+                .is_some_and(|key| !connections.contains(key))
+            {
+                continue;
+            }
+            match queue.try_reserve() {
+                Ok(permit) => permit.send(next.work),
+                Err(_) => return self.jobs.push_front(next),
+            }
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+}

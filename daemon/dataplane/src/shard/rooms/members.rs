@@ -1,0 +1,360 @@
+//! PURE: room membership of one shard's sockets.
+//!
+//! A room exists while it has members. Joining and leaving are O(1), in both the room's size and
+//! the socket's number of rooms.
+
+use std::{collections::HashMap, sync::Arc};
+
+use slab::Slab;
+
+use crate::{
+    event::{BROADCAST_ROOM, NamespaceId},
+    shard::keys::SocketIndex,
+};
+
+/// Maximum number of rooms that one socket can be in.
+pub(crate) const MAX_ROOMS_PER_SOCKET: usize = 200_000;
+
+/// Number of a socket's memberships that are searched linearly. Most sockets have no more, and so
+/// need no index.
+const MAX_UNINDEXED_MEMBERSHIPS: usize = 16;
+
+#[derive(Debug)]
+struct Room {
+    name: Arc<str>,
+    namespace: NamespaceId,
+    members: Vec<SocketIndex>,
+}
+
+/// One socket's membership of one room.
+#[derive(Clone, Copy, Debug)]
+struct Membership {
+    room: u32,
+    /// The socket's index in the room's `members`.
+    position: u32,
+}
+
+/// The result of a join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JoinOutcome {
+    /// The socket was already a member.
+    AlreadyMember,
+    /// The socket is in [`MAX_ROOMS_PER_SOCKET`] other rooms, and did not join.
+    TooManyRooms,
+    /// The socket joined a room that had other members.
+    Added,
+    /// The socket is the room's first member on this shard.
+    FirstMember,
+}
+
+/// The result of a leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaveOutcome {
+    /// The socket was not a member.
+    NotMember,
+    /// The socket left, and other members remain.
+    Removed,
+    /// The socket was the last member on this shard, and the room was removed.
+    LastMember,
+}
+
+/// All rooms of one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Rooms {
+    rooms: Slab<Room>,
+    by_name: HashMap<NamespaceId, HashMap<Arc<str>, u32>>,
+    memberships: Vec<Vec<Membership>>,
+    /// Index of a room in a socket's memberships, for entries beyond `MAX_UNINDEXED_MEMBERSHIPS`.
+    membership_index: HashMap<(SocketIndex, u32), usize>,
+    /// Number of joins refused at a socket's room limit.
+    rejected_joins: u64,
+}
+
+impl Rooms {
+    /// Adds a socket to a room.
+    pub(crate) fn join(
+        &mut self,
+        namespace: NamespaceId,
+        name: &Arc<str>,
+        socket: SocketIndex,
+    ) -> JoinOutcome {
+        if self.contains(namespace, name, socket) {
+            return JoinOutcome::AlreadyMember;
+        }
+        if self.memberships.len() <= socket as usize {
+            self.memberships.resize_with(socket as usize + 1, Vec::new);
+        }
+        let membership_slot = self.memberships[socket as usize].len();
+        if membership_slot >= MAX_ROOMS_PER_SOCKET {
+            self.rejected_joins += 1;
+            return JoinOutcome::TooManyRooms;
+        }
+        let index = self.room_index(namespace, name);
+        if membership_slot >= MAX_UNINDEXED_MEMBERSHIPS {
+            self.membership_index
+                .insert((socket, index), membership_slot);
+        }
+        let socket_rooms = &mut self.memberships[socket as usize];
+        let members = &mut self.rooms[index as usize].members;
+        socket_rooms.push(Membership {
+            room: index,
+            position: members.len() as u32,
+        });
+        members.push(socket);
+        if members.len() == 1 {
+            JoinOutcome::FirstMember
+        } else {
+            JoinOutcome::Added
+        }
+    }
+
+    /// Removes a socket from a room.
+    pub(crate) fn leave(
+        &mut self,
+        namespace: NamespaceId,
+        name: &str,
+        socket: SocketIndex,
+    ) -> LeaveOutcome {
+        let Some(index) = self.find(namespace, name) else {
+            return LeaveOutcome::NotMember;
+        };
+        let Some(membership_slot) = self.membership_slot(socket, index) else {
+            return LeaveOutcome::NotMember;
+        };
+        let socket_rooms = &mut self.memberships[socket as usize];
+        let membership = socket_rooms.swap_remove(membership_slot);
+        self.membership_index.remove(&(socket, index));
+        if let Some(moved) = socket_rooms.get(membership_slot) {
+            match membership_slot < MAX_UNINDEXED_MEMBERSHIPS {
+                true => self.membership_index.remove(&(socket, moved.room)),
+                false => self
+                    .membership_index
+                    .insert((socket, moved.room), membership_slot),
+            };
+        }
+        if self.remove_member(membership) {
+            LeaveOutcome::LastMember
+        } else {
+            LeaveOutcome::Removed
+        }
+    }
+
+    /// Removes a socket from all its rooms, and returns those that became empty.
+    pub(crate) fn leave_all(&mut self, socket: SocketIndex) -> Vec<(NamespaceId, Arc<str>)> {
+        let Some(socket_rooms) = self.memberships.get_mut(socket as usize) else {
+            return Vec::new();
+        };
+        let mut gone = Vec::new();
+        for (membership_slot, membership) in std::mem::take(socket_rooms).into_iter().enumerate() {
+            if membership_slot >= MAX_UNINDEXED_MEMBERSHIPS {
+                self.membership_index.remove(&(socket, membership.room));
+            }
+            let room = &self.rooms[membership.room as usize];
+            let key = (room.namespace, room.name.clone());
+            if self.remove_member(membership) {
+                gone.push(key);
+            }
+        }
+        gone
+    }
+
+    /// Returns the members of a room, in no particular order.
+    pub(crate) fn members(&self, namespace: NamespaceId, name: &str) -> &[SocketIndex] {
+        match self.find(namespace, name) {
+            Some(index) => &self.rooms[index as usize].members,
+            None => &[],
+        }
+    }
+
+    /// Returns whether a socket is in a room.
+    pub(crate) fn contains(&self, namespace: NamespaceId, name: &str, socket: SocketIndex) -> bool {
+        let room = self.find(namespace, name);
+        room.is_some_and(|room| self.membership_slot(socket, room).is_some())
+    }
+
+    /// Iterates over a socket's room names, in join order unless it has left some.
+    pub(crate) fn of(&self, socket: SocketIndex) -> impl Iterator<Item = &Arc<str>> {
+        self.memberships
+            .get(socket as usize)
+            .into_iter()
+            .flatten()
+            .map(|membership| &self.rooms[membership.room as usize].name)
+    }
+
+    /// Iterates over the namespace, name and member count of every room.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (NamespaceId, &Arc<str>, usize)> {
+        self.rooms
+            .iter()
+            .map(|(_, room)| (room.namespace, &room.name, room.members.len()))
+    }
+
+    /// Returns a socket's rooms, excluding `BROADCAST_ROOM`.
+    pub(crate) fn named(&self, socket: SocketIndex) -> Vec<Arc<str>> {
+        let rooms = self.of(socket).filter(|room| ***room != *BROADCAST_ROOM);
+        rooms.cloned().collect()
+    }
+
+    /// Returns the number of joins refused so far at a socket's room limit.
+    pub(crate) fn rejected_joins(&self) -> u64 {
+        self.rejected_joins
+    }
+
+    /// Returns the index of `room` in a socket's memberships.
+    fn membership_slot(&self, socket: SocketIndex, room: u32) -> Option<usize> {
+        let socket_rooms = self.memberships.get(socket as usize)?;
+        let mut first = socket_rooms.iter().take(MAX_UNINDEXED_MEMBERSHIPS);
+        let membership_slot = first.position(|membership| membership.room == room);
+        membership_slot.or_else(|| self.membership_index.get(&(socket, room)).copied())
+    }
+
+    fn find(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.by_name.get(&namespace)?.get(name).copied()
+    }
+
+    fn room_index(&mut self, namespace: NamespaceId, name: &Arc<str>) -> u32 {
+        let names = self.by_name.entry(namespace).or_default();
+        if let Some(index) = names.get(&**name) {
+            return *index;
+        }
+        let room = Room {
+            name: name.clone(),
+            namespace,
+            members: Vec::new(),
+        };
+        let index = self.rooms.insert(room) as u32;
+        names.insert(name.clone(), index);
+        index
+    }
+
+    /// Removes a member from its room. Returns `true` if that emptied and removed the room.
+    fn remove_member(&mut self, membership: Membership) -> bool {
+        let room = &mut self.rooms[membership.room as usize];
+        room.members.swap_remove(membership.position as usize);
+        if let Some(moved) = room.members.get(membership.position as usize).copied() {
+            let membership_slot = self.membership_slot(moved, membership.room);
+            let membership_slot = membership_slot.expect("a member of a room lists that room");
+            self.memberships[moved as usize][membership_slot].position = membership.position;
+        }
+        if !self.rooms[membership.room as usize].members.is_empty() {
+            return false;
+        }
+        let room = self.rooms.remove(membership.room as usize);
+        if let Some(names) = self.by_name.get_mut(&room.namespace) {
+            names.remove(&room.name);
+            if names.is_empty() {
+                self.by_name.remove(&room.namespace);
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use proptest::prelude::{Strategy, any, prop_assert_eq, proptest};
+
+    use super::*;
+
+    fn name(text: &str) -> Arc<str> {
+        Arc::from(text)
+    }
+
+    #[test]
+    fn reports_first_and_last_member() {
+        let mut rooms = Rooms::default();
+        assert_eq!(rooms.join(0, &name("a"), 1), JoinOutcome::FirstMember);
+        assert_eq!(rooms.join(0, &name("a"), 1), JoinOutcome::AlreadyMember);
+        assert_eq!(rooms.join(0, &name("a"), 2), JoinOutcome::Added);
+        assert_eq!(
+            rooms.join(1, &name("a"), 3),
+            JoinOutcome::FirstMember,
+            "namespaces are independent"
+        );
+        assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::Removed);
+        assert_eq!(rooms.leave(0, "a", 1), LeaveOutcome::NotMember);
+        assert_eq!(rooms.leave(0, "a", 2), LeaveOutcome::LastMember);
+        assert_eq!(rooms.members(1, "a"), [3]);
+    }
+
+    #[test]
+    fn leaving_all_returns_the_emptied_rooms() {
+        let mut rooms = Rooms::default();
+        for room in ["a", "b", "c"] {
+            rooms.join(0, &name(room), 7);
+        }
+        rooms.join(0, &name("b"), 8);
+        assert_eq!(rooms.leave_all(7), [(0, name("a")), (0, name("c"))]);
+        assert_eq!(rooms.members(0, "b"), [8]);
+        assert!(rooms.leave_all(99).is_empty());
+    }
+
+    /// Would take hours if each operation searched the socket's rooms linearly.
+    #[test]
+    fn a_socket_joins_and_leaves_rooms_up_to_its_limit() {
+        let mut rooms = Rooms::default();
+        let names: Vec<_> = (0..MAX_ROOMS_PER_SOCKET)
+            .map(|n| name(&n.to_string()))
+            .collect();
+        for room in &names {
+            rooms.join(0, room, 2);
+            assert_eq!(rooms.join(0, room, 1), JoinOutcome::Added);
+        }
+        assert_eq!(rooms.join(0, &name("more"), 1), JoinOutcome::TooManyRooms);
+        assert_eq!(rooms.join(0, &names[99], 1), JoinOutcome::AlreadyMember);
+        assert!(rooms.leave_all(2).is_empty());
+        for room in names.iter().step_by(2).chain(names.iter().rev().step_by(2)) {
+            assert_eq!(rooms.leave(0, room, 1), LeaveOutcome::LastMember);
+        }
+        assert!(rooms.membership_index.is_empty() && rooms.all().next().is_none());
+    }
+
+    proptest! {
+        /// Compares against a map of sets, for any sequence of joins and leaves.
+        #[test]
+        fn matches_reference_model(steps in proptest::collection::vec(
+            (0u8..3, 0u32..6, any::<u8>().prop_map_room()), 0..200))
+        {
+            let mut rooms = Rooms::default();
+            let mut model: BTreeMap<String, BTreeSet<u32>> = BTreeMap::new();
+            for (op, socket, room) in steps {
+                match op {
+                    0 => {
+                        rooms.join(0, &name(&room), socket);
+                        model.entry(room).or_default().insert(socket);
+                    }
+                    1 => {
+                        rooms.leave(0, &room, socket);
+                        if let Some(members) = model.get_mut(&room) {
+                            members.remove(&socket);
+                        }
+                    }
+                    _ => {
+                        rooms.leave_all(socket);
+                        model.values_mut().for_each(|members| { members.remove(&socket); });
+                    }
+                }
+                model.retain(|_, members| !members.is_empty());
+                let actual: BTreeMap<String, BTreeSet<u32>> = rooms
+                    .all()
+                    .map(|(_, room, _)| {
+                        let members = rooms.members(0, room).iter().copied().collect();
+                        (room.to_string(), members)
+                    })
+                    .collect();
+                prop_assert_eq!(&actual, &model);
+            }
+        }
+    }
+
+    trait PropMapRoom {
+        fn prop_map_room(self) -> proptest::strategy::BoxedStrategy<String>;
+    }
+
+    impl<S: proptest::strategy::Strategy<Value = u8> + 'static> PropMapRoom for S {
+        fn prop_map_room(self) -> proptest::strategy::BoxedStrategy<String> {
+            self.prop_map(|byte| format!("r{}", byte % 4)).boxed()
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! A shard's sockets: each is a client's membership of one namespace.
+//!
+//! `SocketTable` owns them, with their sessions and the output that is buffered for them.
+
+mod connect_buffer;
+mod inspect;
+mod linked_socket;
+mod sessions;
+mod snapshot_buffer;
+mod socket;
+
+use std::{
+    collections::HashMap,
+    ops::{Index, IndexMut},
+    sync::Arc,
+    time::Instant,
+};
+
+use slab::Slab;
+use tokio::sync::oneshot;
+
+use crate::{
+    event::NamespaceId,
+    recovery::socket_state::RecoveryState,
+    shard::{
+        connections::Connection,
+        keys::{SocketIndex, SocketKey},
+    },
+};
+
+pub(super) use self::{
+    connect_buffer::{BufferedItem, ConnectBuffer, MAX_BUFFERED_BYTES},
+    linked_socket::LinkedSocket,
+    socket::{ConnectPhase, Socket},
+};
+
+/// The sockets of one shard.
+///
+/// Indexing with a `SocketIndex` panics if there is no such socket. Code that may have closed a
+/// connection since it got the index uses a `SocketKey` instead.
+///
+/// **Invariant:** every entry of `by_id` refers to a socket with that id. While a recovered socket
+/// and its predecessor share an id, the entry refers to the newer one.
+#[derive(Default)]
+pub(super) struct SocketTable {
+    slab: Slab<Socket>,
+    by_id: HashMap<Arc<str>, SocketIndex>,
+    /// The last generation assigned to a socket or, as its id, to a snapshot.
+    generation: u32,
+    /// Recently ended sessions, each with its end time and new user, if any. A client whose
+    /// admission was in flight may use one only if it is that user.
+    ended_sessions: HashMap<String, (Instant, Option<String>)>,
+}
+
+impl SocketTable {
+    /// Adds a socket and returns its index.
+    pub(super) fn insert(&mut self, mut socket: Socket) -> SocketIndex {
+        socket.generation = self.next_generation();
+        let id = socket.id.clone();
+        let index = self.slab.insert(socket) as SocketIndex;
+        self.by_id.insert(id, index);
+        index
+    }
+
+    /// Removes an existing socket.
+    pub(super) fn remove(&mut self, index: SocketIndex) -> Socket {
+        let socket = self.slab.remove(index as usize);
+        self.remove_id(&socket.id, index);
+        socket
+    }
+
+    /// Changes a socket's id to the one under which its linked server recovered it.
+    pub(super) fn change_id(&mut self, index: SocketIndex, id: Arc<str>) {
+        let old = std::mem::replace(&mut self[index].id, id.clone());
+        self.remove_id(&old, index);
+        self.by_id.insert(id, index);
+    }
+
+    /// Returns the socket for `key`, unless it has been removed.
+    pub(super) fn get(&self, key: SocketKey) -> Option<&Socket> {
+        self.at(key.index)
+            .filter(|it| it.generation == key.generation)
+    }
+
+    /// Like `get`, but mutable.
+    pub(super) fn get_mut(&mut self, key: SocketKey) -> Option<&mut Socket> {
+        self.at_mut(key.index)
+            .filter(|it| it.generation == key.generation)
+    }
+
+    pub(super) fn contains(&self, key: SocketKey) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// Returns the socket that is now at `index`, if any.
+    pub(super) fn at(&self, index: SocketIndex) -> Option<&Socket> {
+        self.slab.get(index as usize)
+    }
+
+    /// Like `at`, but mutable.
+    pub(super) fn at_mut(&mut self, index: SocketIndex) -> Option<&mut Socket> {
+        self.slab.get_mut(index as usize)
+    }
+
+    /// Returns a socket's recovery state, if the socket exists and has any.
+    pub(super) fn recovery_mut(&mut self, key: SocketKey) -> Option<&mut RecoveryState> {
+        self.get_mut(key)?.recovery.as_deref_mut()
+    }
+
+    /// Returns a receiver that closes when the write in flight is done or the socket is gone. The
+    /// inner `None` means that there is no write, and the outer one that there is no socket.
+    pub(super) fn write_waiter(&mut self, key: SocketKey) -> Option<Option<oneshot::Receiver<()>>> {
+        let recovery = self.get_mut(key)?.recovery.as_mut();
+        let writing = recovery.filter(|recovery| recovery.is_writing());
+        Some(writing.map(|recovery| {
+            let (tx, rx) = oneshot::channel();
+            recovery.write_waiters.push(tx);
+            rx
+        }))
+    }
+
+    /// Looks up a socket by its id, which also serves as a room name.
+    pub(super) fn find(&self, namespace: NamespaceId, id: &str) -> Option<SocketIndex> {
+        let index = *self.by_id.get(id)?;
+        (self[index].namespace == namespace).then_some(index)
+    }
+
+    /// Returns the key of an existing socket.
+    pub(super) fn key_of(&self, index: SocketIndex) -> SocketKey {
+        let generation = self[index].generation;
+        SocketKey { index, generation }
+    }
+
+    /// Returns the keys of the sockets that match `predicate`.
+    pub(super) fn keys_where(
+        &self,
+        predicate: impl Fn(SocketIndex, &Socket) -> bool,
+    ) -> Vec<SocketKey> {
+        let found = self.iter().filter(|(index, it)| predicate(*index, it));
+        found.map(|(index, _)| self.key_of(index)).collect()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (SocketIndex, &Socket)> {
+        let sockets = self.slab.iter();
+        sockets.map(|(index, socket)| (index as SocketIndex, socket))
+    }
+
+    /// Iterates over the sockets of a connection.
+    pub(super) fn of(&self, connection: &Connection) -> impl Iterator<Item = &Socket> {
+        let indexes = connection.sockets.iter();
+        indexes.filter_map(|(_, index)| self.at(*index))
+    }
+
+    /// Returns a number that is greater than every socket's index.
+    pub(super) fn index_bound(&self) -> usize {
+        self.slab.capacity()
+    }
+
+    /// Returns an id for a new snapshot.
+    pub(super) fn next_snapshot_id(&mut self) -> u64 {
+        u64::from(self.next_generation())
+    }
+
+    /// Forgets the requests for acknowledgements that nobody waits for any more.
+    pub(super) fn drop_abandoned_acks(&mut self) {
+        for (_, socket) in &mut self.slab {
+            socket.acks.retain(|_, call| !call.reports.is_closed());
+        }
+    }
+
+    fn remove_id(&mut self, id: &str, index: SocketIndex) {
+        if self.by_id.get(id) == Some(&index) {
+            self.by_id.remove(id);
+        }
+    }
+
+    fn next_generation(&mut self) -> u32 {
+        self.generation = self.generation.wrapping_add(1);
+        self.generation
+    }
+}
+
+impl Index<SocketIndex> for SocketTable {
+    type Output = Socket;
+
+    fn index(&self, index: SocketIndex) -> &Socket {
+        &self.slab[index as usize]
+    }
+}
+
+impl IndexMut<SocketIndex> for SocketTable {
+    fn index_mut(&mut self, index: SocketIndex) -> &mut Socket {
+        &mut self.slab[index as usize]
+    }
+}
