@@ -1,5 +1,5 @@
-//! Checks the layering: each module may use only those listed before it in the table in its
-//! program's `lib.rs`.
+//! Checks the layering: each module may use only those listed before it in the table of its
+//! program's `lib.rs`, and likewise for the submodules in `dataplane/src/shard.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,13 @@ const SOURCE_DIRS: [&str; 5] = [
     "src",
 ];
 
-/// Returns the module names from the table in the file `table`, lowest layer first.
-fn layer_order(table: &str) -> Vec<String> {
-    let lib = fs::read_to_string(crate_path(table)).expect("the sources can be read");
-    let rows = lib.lines().filter_map(|line| line.strip_prefix("//! | `"));
+/// The only use of a higher layer within `shard`: a command can be a closure over the state.
+const SHARD_EXCEPTION: &str = "command.rs uses state";
+
+/// Returns the module names from the table at the top of `file`, lowest layer first.
+fn layer_order(file: &str) -> Vec<String> {
+    let text = fs::read_to_string(crate_path(file)).expect("the sources can be read");
+    let rows = text.lines().filter_map(|line| line.strip_prefix("//! | `"));
     let names = rows.filter_map(|row| row.split_once("` |"));
     let names = names.flat_map(|(names, _)| names.split("`, `").map(str::to_owned));
     names.collect()
@@ -37,12 +40,12 @@ fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Returns the top-level modules that `text` refers to with `crate::`, in imports or inline.
-fn used_modules(text: &str) -> Vec<String> {
+/// Returns the modules that `text` refers to directly after `prefix`, in imports or inline.
+fn used_modules(text: &str, prefix: &str) -> Vec<String> {
     let is_code = |line: &&str| !line.trim_start().starts_with("//");
     let code: Vec<&str> = text.lines().filter(is_code).collect();
     let code = code.join("\n");
-    let paths = code.split("crate::").skip(1);
+    let paths = code.split(prefix).skip(1);
     paths.flat_map(first_path_segments).collect()
 }
 
@@ -111,7 +114,8 @@ fn assert_layered(table: &str, source_dirs: &[&str], min_files: usize) {
             let own = layer_of(module);
             let own = own.unwrap_or_else(|| panic!("{module} is not in the table of {table}"));
             files += 1;
-            for name in used_modules(&fs::read_to_string(&path).expect("the sources can be read")) {
+            let text = fs::read_to_string(&path).expect("the sources can be read");
+            for name in used_modules(&text, "crate::") {
                 if let Some(above) = layer_of(&name).filter(|other| *other > own) {
                     let above = &layers[above];
                     violations.push(format!(
@@ -127,10 +131,36 @@ fn assert_layered(table: &str, source_dirs: &[&str], min_files: usize) {
 }
 
 #[test]
+fn shard_modules_depend_only_on_lower_layers() {
+    let layers = layer_order("dataplane/src/shard.rs");
+    let layer_of = |name: &str| layers.iter().position(|it| it == name);
+    let root = crate_path("dataplane/src/shard");
+    let (mut paths, mut upward) = (Vec::new(), Vec::new());
+    collect_sources(&root, &mut paths);
+    for path in paths {
+        let inner = path.strip_prefix(&root).unwrap();
+        let first = inner.iter().next().unwrap().to_str().unwrap();
+        let module = first.trim_end_matches(".rs");
+        let own = layer_of(module);
+        let own = own.unwrap_or_else(|| panic!("{module} is not in the table of shard.rs"));
+        let text = fs::read_to_string(&path).unwrap();
+        let relative_prefix = "super::".repeat(inner.iter().count());
+        for prefix in ["shard::", &relative_prefix] {
+            for name in used_modules(&text, prefix) {
+                if layer_of(&name).is_some_and(|other| other > own) {
+                    upward.push(format!("{} uses {name}", inner.display()));
+                }
+            }
+        }
+    }
+    assert_eq!(upward, [SHARD_EXCEPTION]);
+}
+
+#[test]
 fn finds_modules_in_grouped_and_inline_paths() {
     let text = "use crate::{\n    app::{a, b},\n    hub,\n    node::Node,\n};\nuse crate::event::Event;\n\
                 // crate::cli\nfn f() { crate::http::g(); }";
-    let mut used_modules = used_modules(text);
+    let mut used_modules = used_modules(text, "crate::");
     used_modules.retain(|name| !name.is_empty());
     assert_eq!(used_modules, ["app", "hub", "node", "event", "http"]);
 }
