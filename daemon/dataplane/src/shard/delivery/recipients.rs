@@ -11,7 +11,7 @@ pub(super) struct RecipientSelector {
     /// One mark per socket index. A socket is already selected or excluded if its entry equals
     /// `mark`.
     marks: Vec<u32>,
-    /// The mark of the current emit.
+    /// The mark of the current emit. Never 0 during a selection, because new entries are 0.
     mark: u32,
     /// The buffer that `select` returns.
     selected: Vec<SocketIndex>,
@@ -37,7 +37,7 @@ impl RecipientSelector {
             }
             return selected;
         }
-        self.mark = self.mark.wrapping_add(1);
+        self.advance_mark();
         self.marks.resize(self.marks.len().max(index_bound), 0);
         let members = |room: &str| {
             let members = rooms.members(emit.namespace, room).iter().copied();
@@ -63,5 +63,61 @@ impl RecipientSelector {
     /// Keeps the allocation of a list that `select` returned.
     pub(super) fn recycle(&mut self, selected: Vec<SocketIndex>) {
         self.selected = selected;
+    }
+
+    /// Moves to a mark that no entry of `marks` has.
+    fn advance_mark(&mut self) {
+        if self.mark == u32::MAX {
+            self.marks.fill(0);
+            self.mark = 0;
+        }
+        self.mark += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::event::{Delivery, Event};
+
+    /// Selects among socket 0 in room `a`, socket 1 in `a` and `b`, and socket 2 in `c`. Socket 3
+    /// has the id `id`.
+    fn select(selector: &mut RecipientSelector, to: &[&str], except: &[&str]) -> Vec<SocketIndex> {
+        let mut rooms = Rooms::default();
+        for (room, socket) in [("a", 0), ("a", 1), ("b", 1), ("c", 2)] {
+            rooms.join(0, &room.into(), socket);
+        }
+        let mut emit = Emit::for_test(&Event::for_test("e", &[]), "a", Delivery::Live);
+        emit.rooms = to.iter().map(|room| (*room).into()).collect();
+        emit.except = except.iter().map(|room| (*room).into()).collect();
+        selector.select(&emit, &rooms, 4, |id| (id == "id").then_some(3))
+    }
+
+    #[test]
+    fn selects_each_socket_once_unless_excluded() {
+        let selector = &mut RecipientSelector::default();
+        assert_eq!(select(selector, &["a", "b", "id"], &[]), [0, 1, 3]);
+        assert_eq!(select(selector, &["a", "c"], &["b"]), [0, 2]);
+        assert_eq!(select(selector, &["id"], &[]), [3]);
+    }
+
+    #[test]
+    fn unmarked_socket_is_selected_when_the_mark_wraps() {
+        let mut selector = RecipientSelector {
+            mark: u32::MAX,
+            ..RecipientSelector::default()
+        };
+        assert_eq!(select(&mut selector, &["a", "b"], &[]), [0, 1]);
+    }
+
+    #[test]
+    fn marks_from_before_the_wrap_exclude_no_socket() {
+        let selector = &mut RecipientSelector::default();
+        // Leaves sockets 0 and 1 with mark 1, and socket 2 with mark 2.
+        select(selector, &["a", "b"], &[]);
+        select(selector, &["c", "empty"], &[]);
+        selector.mark = u32::MAX;
+        assert_eq!(select(selector, &["a", "b"], &[]), [0, 1]);
+        assert_eq!(select(selector, &["c", "empty"], &[]), [2]);
     }
 }
